@@ -76,7 +76,7 @@ pub use base::identity::standalone_key::{standalone_key, standalone_key_file};
 pub use base::identity::{Alpn, MeshStream, MeshTls, MeshTlsError, PeerIdentity, PeerStream};
 pub use base::level::Feature;
 pub use base::peers::{ChannelUse, PeerChannel, PeerChannels};
-pub use base::platform::on_disk;
+pub use base::platform::{ByteStream, Simulator, on_disk};
 pub use base::usability::{Published, UsabilityBoard};
 pub use base::{discovery, identity, mesh_server};
 pub use fleet::MeshKeys;

@@ -1,5 +1,6 @@
 //! A minimal node for tests, without a control plane, disk or sockets. Each test adds the parts that it needs.
 
+#[cfg(test)]
 mod linked;
 
 use std::net::SocketAddr;
@@ -20,7 +21,8 @@ use crate::dataplane::forward::links::NodeLinks;
 use crate::dataplane::networks::Networks;
 use crate::dataplane::pump::queues::PumpShared;
 use crate::dataplane::router::{Router, RouterParts};
-pub use linked::LinkedNode;
+#[cfg(test)]
+pub(crate) use linked::LinkedNode;
 
 /// The epoch of every test node.
 pub const EPOCH: Epoch = Epoch(1);

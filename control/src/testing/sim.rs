@@ -9,7 +9,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::base::identity::PeerStream;
-pub use crate::base::platform::{ByteStream, Simulator};
+use crate::base::platform::{ByteStream, Simulator};
 use crate::{Alpn, Handles, MeshTls, mesh_server};
 
 /// Installs the process's simulator, before any node starts.

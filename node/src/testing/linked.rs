@@ -31,7 +31,7 @@ use crate::server::listener::tcp::Listener;
 /// A [`LoneNode`] with a mesh port on loopback, and mesh links to the nodes passed to [`meet`](Self::meet). Dropping it ends its
 /// tasks.
 #[derive(Debug)]
-pub struct LinkedNode {
+pub(crate) struct LinkedNode {
     /// The node's ID.
     pub id: NodeId,
     /// Its mesh port.
@@ -64,7 +64,7 @@ impl LinkedNode {
     ///
     /// # Panics
     /// There is no port left, or a protocol cannot be added.
-    pub fn start(seed: u8, mesh_key: &MeshKey, add: impl FnOnce(&mut Protocols)) -> Self {
+    pub(crate) fn start(seed: u8, mesh_key: &MeshKey, add: impl FnOnce(&mut Protocols)) -> Self {
         let tls = Arc::new(MeshTls::new(FleetTrust::new(mesh_key, None), NodeKey::from_seed(&[seed; 32])));
         let id = tls.identity().node_id;
         let lone = LoneNode::new(id, RegionId(u64::from(seed)));
@@ -111,7 +111,7 @@ impl LinkedNode {
     }
 
     /// Gives this node the addresses of the others.
-    pub fn meet(&self, others: &[(NodeId, SocketAddr)]) {
+    pub(crate) fn meet(&self, others: &[(NodeId, SocketAddr)]) {
         let entries = others.iter().map(|(id, addr)| NodeEntry {
             record: v1::NodeRecord { node_id: id.0, mesh_addr: addr.to_string(), ..v1::NodeRecord::default() },
             admitted: true,
@@ -124,7 +124,7 @@ impl LinkedNode {
     ///
     /// # Panics
     /// The log is longer than a node keeps, or refused.
-    pub fn hear(&self, other: &Self, hears: &[NodeId]) {
+    pub(crate) fn hear(&self, other: &Self, hears: &[NodeId]) {
         let mut hears = hears.to_vec();
         hears.sort_unstable();
         let batch = other.log.ops_from(1, 1 << 20).expect("it is short");

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, SystemTime};
 
 use causeway_control::WallClock;
-use causeway_control::testing::sim::{ByteStream, Simulator};
+use causeway_control::{ByteStream, Simulator};
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};

@@ -14,7 +14,7 @@ const REQUEST_GRACE: Duration = Duration::from_secs(1);
 
 /// A task tracker, and the token that cancels its tasks.
 #[derive(Debug, Clone, Default)]
-pub struct Tasks {
+pub(crate) struct Tasks {
     /// Tracks the running tasks.
     pub tracker: TaskTracker,
     /// Cancels the tasks.
@@ -24,7 +24,7 @@ pub struct Tasks {
 /// Some tasks did not end in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{running} tasks were still running {} s after shutdown began", deadline.as_secs())]
-pub struct StillRunning {
+pub(crate) struct StillRunning {
     /// The number of tasks that are still running.
     pub running: usize,
     /// How long they were given.
@@ -44,7 +44,7 @@ impl Tasks {
     ///
     /// # Errors
     /// [`StillRunning`] after `deadline`; the remaining tasks end with the process.
-    pub async fn end(&self, deadline: Duration) -> Result<(), StillRunning> {
+    pub(crate) async fn end(&self, deadline: Duration) -> Result<(), StillRunning> {
         self.cancel.cancel();
         self.tracker.close();
         tokio::time::timeout(deadline, self.tracker.wait())

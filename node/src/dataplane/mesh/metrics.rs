@@ -13,7 +13,7 @@ use crate::base::telemetry::labels::Reason;
 
 /// Counters of the packet links.
 #[derive(Debug)]
-pub struct MeshMetrics {
+pub(crate) struct MeshMetrics {
     up: Gauge,
     dial_failures: Counter,
     refused: Family<Reason, Counter>,
@@ -38,7 +38,7 @@ impl Default for MeshMetrics {
 
 impl MeshMetrics {
     /// Registers the metrics named `causeway_mesh_*`.
-    pub fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("causeway_mesh_connections_up", "Established link connections that this node dialled", self.up.clone());
         registry.register("causeway_mesh_dial_failures", "Failed link connection attempts", self.dial_failures.clone());
         registry.register("causeway_mesh_links_refused", "Incoming links refused", self.refused.clone());

@@ -43,7 +43,7 @@ use metrics::MeshMetrics;
 
 /// The dependencies of a [`Mesh`].
 #[derive(Clone)]
-pub struct MeshParts {
+pub(crate) struct MeshParts {
     /// This node.
     pub own: NodeId,
     /// The epoch of this process.
@@ -74,7 +74,7 @@ const INCOMING_PER_NODE_MAX: usize = 2 * STRIPES_MAX as usize;
 
 /// Every link of a node.
 #[derive(Debug)]
-pub struct Mesh {
+pub(crate) struct Mesh {
     parts: MeshParts,
     /// The link to each other node. Only the supervisor writes this, and removes the links of nodes that have left.
     links: ArcSwap<HashMap<NodeId, Arc<MeshLink>>>,
@@ -88,7 +88,7 @@ pub struct Mesh {
 
 /// The state of the link to one node, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LinkStatus {
+pub(crate) struct LinkStatus {
     /// The other node.
     pub node: NodeId,
     /// Packets can be sent.
@@ -106,7 +106,7 @@ pub struct LinkStatus {
 impl Mesh {
     /// A mesh without links.
     #[must_use]
-    pub fn new(parts: MeshParts) -> Arc<Self> {
+    pub(crate) fn new(parts: MeshParts) -> Arc<Self> {
         let metrics = MeshMetrics::default();
         Arc::new(Self {
             parts,
@@ -120,7 +120,7 @@ impl Mesh {
 
     /// Starts dialling every other node, and returns the acceptor for their incoming links. Received packets go to `router`.
     #[must_use]
-    pub fn start(
+    pub(crate) fn start(
         self: &Arc<Self>,
         router: Arc<dyn PacketTaker<RoutedPacket>>,
         spawner: PacketSpawner,
@@ -132,7 +132,7 @@ impl Mesh {
 
     /// The state of each link, ordered by node ID.
     #[must_use]
-    pub fn status(&self) -> Vec<LinkStatus> {
+    pub(crate) fn status(&self) -> Vec<LinkStatus> {
         let mut status: Vec<LinkStatus> = self.links.load().values().map(|link| link.status()).collect();
         status.sort_unstable_by_key(|link| link.node);
         status
@@ -140,7 +140,7 @@ impl Mesh {
 
     /// Returns the metrics.
     #[must_use]
-    pub const fn metrics(&self) -> &MeshMetrics {
+    pub(crate) const fn metrics(&self) -> &MeshMetrics {
         &self.metrics
     }
 
@@ -178,7 +178,7 @@ impl NodeLinks for Mesh {
 
 /// Accepts the incoming links of other nodes: the mesh listener's connections with the ALPN `causeway-link/1`.
 #[derive(Clone)]
-pub struct LinkAcceptor {
+pub(crate) struct LinkAcceptor {
     mesh: Arc<Mesh>,
     router: Arc<dyn PacketTaker<RoutedPacket>>,
     spawner: PacketSpawner,
@@ -200,7 +200,7 @@ impl LinkAcceptor {
     /// Serves a link that `peer` dialled, on the packet runtime. `peer` is the node of the connection's certificate.
     ///
     /// As with clients, the socket should have been registered with the packet runtime's reactor.
-    pub fn accept<Io>(&self, io: Io, peer: NodeId)
+    pub(crate) fn accept<Io>(&self, io: Io, peer: NodeId)
     where
         Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {

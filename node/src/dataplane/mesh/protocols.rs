@@ -10,7 +10,7 @@ use super::streams::Streams;
 type Take = Box<dyn Fn(MeshStream, PeerIdentity) + Send + Sync>;
 
 /// The protocols that this node accepts from other nodes. Complete before the mesh port starts serving.
-pub struct Protocols {
+pub(crate) struct Protocols {
     streams: Arc<Streams>,
     handlers: BTreeMap<Alpn, Take>,
 }
@@ -35,7 +35,7 @@ pub(crate) enum ProtocolError {
 impl Protocols {
     /// An empty table.
     #[must_use]
-    pub const fn new(streams: Arc<Streams>) -> Self {
+    pub(crate) const fn new(streams: Arc<Streams>) -> Self {
         Self { streams, handlers: BTreeMap::new() }
     }
 
@@ -78,12 +78,12 @@ impl Protocols {
 
     /// The registered protocols.
     #[must_use]
-    pub fn names(&self) -> Vec<Alpn> {
+    pub(crate) fn names(&self) -> Vec<Alpn> {
         self.handlers.keys().copied().collect()
     }
 
     /// Passes a connection to the handler of `alpn`, which is one of [`Self::names`].
-    pub fn take(&self, alpn: Alpn, connection: MeshStream, peer: PeerIdentity) {
+    pub(crate) fn take(&self, alpn: Alpn, connection: MeshStream, peer: PeerIdentity) {
         if let Some(take) = self.handlers.get(&alpn) {
             take(connection, peer);
         }

@@ -24,7 +24,7 @@ pub(crate) const STREAMS_PER_NODE_MAX: usize = 4096;
 
 /// The dependencies of [`Streams`].
 #[derive(Clone, Debug)]
-pub struct StreamParts {
+pub(crate) struct StreamParts {
     /// The configuration for mutual TLS.
     pub tls: Arc<MeshTls>,
     /// The other nodes and where to dial them.
@@ -58,7 +58,7 @@ pub enum OpenError {
 
 /// Opens byte streams to other nodes, and limits and counts those of both directions. A stream closes when its peer is evicted or
 /// this node stops.
-pub struct Streams {
+pub(crate) struct Streams {
     parts: StreamParts,
     open: Slots<(Alpn, NodeId)>,
     /// The protocols whose streams may stall because a client pauses.
@@ -78,7 +78,7 @@ impl std::fmt::Debug for Streams {
 impl Streams {
     /// Starts without streams.
     #[must_use]
-    pub fn new(parts: StreamParts) -> Arc<Self> {
+    pub(crate) fn new(parts: StreamParts) -> Arc<Self> {
         Arc::new(Self { parts, open: Slots::default(), pausing: Mutex::default(), metrics: StreamMetrics::default() })
     }
 
@@ -89,7 +89,7 @@ impl Streams {
 
     /// Returns the metrics.
     #[must_use]
-    pub const fn metrics(&self) -> &StreamMetrics {
+    pub(crate) const fn metrics(&self) -> &StreamMetrics {
         &self.metrics
     }
 
@@ -97,7 +97,7 @@ impl Streams {
     ///
     /// # Errors
     /// [`OpenError`], within a few seconds.
-    pub async fn open(&self, node: NodeId, alpn: Alpn) -> Result<PeerStream, OpenError> {
+    pub(crate) async fn open(&self, node: NodeId, alpn: Alpn) -> Result<PeerStream, OpenError> {
         let opened = match self.parts.cancel.run_until_cancelled(self.connect(node, alpn)).await {
             Some(connected) => connected,
             None => Err(OpenError::ShuttingDown),

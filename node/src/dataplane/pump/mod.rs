@@ -21,7 +21,7 @@ use tokio_util::task::TaskTracker;
 
 /// Starts connection and link tasks: on the packet runtime, tracked for shutdown.
 #[derive(Clone, Debug)]
-pub struct PacketSpawner {
+pub(crate) struct PacketSpawner {
     tracker: TaskTracker,
     runtime: Handle,
 }
@@ -29,7 +29,7 @@ pub struct PacketSpawner {
 impl PacketSpawner {
     /// Starts tasks on `runtime` and counts them in `tracker`.
     #[must_use]
-    pub const fn new(tracker: TaskTracker, runtime: Handle) -> Self {
+    pub(crate) const fn new(tracker: TaskTracker, runtime: Handle) -> Self {
         Self { tracker, runtime }
     }
 
@@ -38,7 +38,7 @@ impl PacketSpawner {
     }
 
     /// Starts a task. It is not boxed, which saves each connection two allocations.
-    pub fn spawn<F>(&self, task: F) -> tokio::task::JoinHandle<F::Output>
+    pub(crate) fn spawn<F>(&self, task: F) -> tokio::task::JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,

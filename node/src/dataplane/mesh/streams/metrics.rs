@@ -20,14 +20,14 @@ struct Outcome {
 
 /// Streams of both directions, by protocol.
 #[derive(Debug, Default)]
-pub struct StreamMetrics {
+pub(crate) struct StreamMetrics {
     open: Family<Protocol, Gauge>,
     outcomes: Family<Outcome, Counter>,
 }
 
 impl StreamMetrics {
     /// Registers the metrics.
-    pub fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("causeway_mesh_streams_open", "Byte streams with other nodes, by protocol", self.open.clone());
         let help = "Attempts to open byte streams with other nodes, by protocol and outcome";
         registry.register("causeway_mesh_streams", help, self.outcomes.clone());
