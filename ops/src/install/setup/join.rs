@@ -293,6 +293,7 @@ fn describe(request: &Request, wanted: &Use, config: &Config) -> Join {
         derp_port: derp.into(),
         mesh_port: if is_mesh_mapped { 0 } else { mesh.into() },
         region_id_is_hint: request.node.region_id.is_none(),
+        will_approve: true,
         ..Join::default()
     }
 }

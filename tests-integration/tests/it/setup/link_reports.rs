@@ -58,7 +58,7 @@ async fn every_node_knows_which_map_is_served_and_names_the_next_step() -> anyho
 
     let join = format!("causeway join {} {} --region nyc", word(&printed, "cwj1:")?, nyc_ports.options());
     let wanted = Use { region_code: "nyc".to_owned(), region_id: 902, ..Use::default() };
-    let in_conflict = Join { wanted: Some(wanted), clock_us: unix_us(SystemTime::now()), ..Join::default() };
+    let in_conflict = Join { wanted: Some(wanted), clock_us: unix_us(SystemTime::now()), will_approve: true, ..Join::default() };
     let answer =
         ask(&Ticket::parse(Kind::Join, &word(&printed, "cwj1:")?)?, fra_ports.derp, request::Kind::Join(in_conflict)).await?;
     ensure!(answer.offer.unwrap_or_default().next_steps.concat().contains("another map has region 902"), answer.error);

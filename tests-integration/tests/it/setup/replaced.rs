@@ -99,7 +99,10 @@ async fn a_reinstalled_voter_keeps_its_name_vote_and_budget_once_confirmed() -> 
     let ticket = Ticket::parse(Kind::Join, &word(&join, "cwj1:")?)?;
     let wanted = Use { host: own_loopback().to_string(), region_code: "nyc".to_owned(), ..Use::default() };
     let (derp_port, clock_us) = (nyc.ports.derp.into(), unix_us(SystemTime::now()));
-    let unconfirmed = Join { wanted: Some(wanted), clock_us, derp_port, redeem: true, ..Join::default() };
+    let unconfirmed = Join { wanted: Some(wanted), clock_us, derp_port, redeem: true, will_approve: true, ..Join::default() };
+    let of_0_6_0 = Join { will_approve: false, ..unconfirmed.clone() };
+    let answer = ask(&ticket, fra.ports.derp, request::Kind::Join(of_0_6_0)).await?;
+    ensure!(answer.error.contains("install 0.7.0") && answer.offer.is_none(), "{answer:?}");
     let answer = ask(&ticket, fra.ports.derp, request::Kind::Join(unconfirmed)).await?;
     ensure!(answer.error.starts_with("the fleet has node nyc-1"), "{answer:?}");
     // The token is redeemed, but the node cannot bind its metrics port.

@@ -16,6 +16,7 @@ use causeway_proto::network::NetworkId;
 use causeway_proto::tunnel::ticket::{secret_hash, token_id};
 use causeway_rpc::not_applied::{is_not_applied, not_applied};
 use causeway_rpc::v1::DerpMapMode;
+use causeway_rpc::v1::JoinPolicy;
 use causeway_rpc::wire::networks::NameList;
 use causeway_rpc::wire::tokens::request::Kind;
 use causeway_rpc::wire::tokens::{Answer, Approval, Join, Offer, Redemption, Request, Use};
@@ -219,11 +220,11 @@ impl TokenPort {
         if !is_host_name(&wanted.host) || wanted.node.len().max(wanted.region_code.len()) > NAME_LEN_MAX {
             return Err(Status::invalid_argument("field wanted: invalid host, name or region code"));
         }
-        self.parts
-            .status
-            .cluster_status()
-            .check_releases()
-            .map_err(|too_old| Status::failed_precondition(too_old.to_string()))?;
+        let fleet = self.parts.status.cluster_status();
+        fleet.check_releases().map_err(|too_old| Status::failed_precondition(too_old.to_string()))?;
+        if fleet.joining() == JoinPolicy::Closed && !join.will_approve {
+            return Err(Status::failed_precondition("joining is closed to this release: install 0.7.0 or later on this server"));
+        }
         let admin = &self.parts.admin;
         let links = self.parts.handle::<Links>()?;
         if join.region_id_is_hint && admin.has_used_region_id(wanted.region_id) {
