@@ -29,7 +29,7 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// Records the timestamp of a rank from any node. A running node ignores one that is more than [`AHEAD_MAX_US`] ahead.
+    /// Records the timestamp of a rank from any node. A running node ignores one that is more than `AHEAD_MAX_US` ahead.
     pub fn observe(&self, clock_us: u64) {
         let horizon_us = self.horizon_us.load(Ordering::Relaxed);
         if horizon_us == 0 || clock_us <= horizon_us {

@@ -28,10 +28,10 @@ pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
     decode(&bytes).map(String::from).map_err(|error| refused(error.to_string()))
 }
 
-/// As [`load`], for a text that has already been read; `path` is for messages.
+/// As `load`, for a text that has already been read; `path` is for messages.
 ///
 /// # Errors
-/// As [`load`].
+/// As `load`.
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str, sets: &[String]) -> Result<T, ConfigError> {
     parse_with_table(path, text, sets).map(|(_, config)| config)
 }
