@@ -25,8 +25,7 @@ help: ## Lists the recipes
 
 .PHONY: demo
 demo: ## Brings up three regions of two nodes, sends packets across them, cuts a link, kills a node; Ctrl-C stops it
-	@# Optimising control takes minutes, and only many fleets at once need it.
-	$(CARGO) $(BINARIES) --config profile.dev.package.causeway-control.opt-level=0
+	$(CARGO) $(BINARIES)
 	exec "$(TARGET_DIR)/debug/causeway" demo
 
 .PHONY: test
