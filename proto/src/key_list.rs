@@ -1,7 +1,8 @@
 //! Reads a list of client keys as people type it and as spreadsheets save it (`admission.md`).
 //!
 //! With a header row the list is a table, and the titles say which column is which. Otherwise each line has one key, and the text
-//! beside it is a name and a user. Stored policies are parsed again, so a change to these rules changes whom they admit.
+//! beside it is a name and a user. Stored policies are parsed again, so a change to [`entries`] changes whom they admit; a
+//! stricter rule belongs in [`Entry::in_file`].
 
 mod cells;
 mod comments;
@@ -60,6 +61,16 @@ impl<'a> Entry<'a> {
     #[must_use]
     pub fn into_row(self) -> Option<Row<'a>> {
         self.row
+    }
+
+    /// The entry as it applies in a file rather than in a stored policy: an allow list admits no key behind an unknown mark.
+    #[must_use]
+    pub fn in_file(self, purpose: Purpose) -> Self {
+        let is_allowed = purpose == Purpose::Allow && self.kind == Kind::StillListed;
+        match self.row.as_ref().is_some_and(|row| is_allowed && comments::has_unknown_mark(&row.text)) {
+            true => Self { kind: Kind::Doubtful, row: None, ..self },
+            false => self,
+        }
     }
 }
 
@@ -128,7 +139,7 @@ pub fn is_vacant(text: &str) -> bool {
 #[must_use]
 pub fn to_stored(text: &str, purpose: Purpose) -> String {
     let (mut stored, mut copied, is_vacant) = (String::with_capacity(text.len()), 0, is_vacant(text));
-    for Entry { kind, span, is_unreadable, row, .. } in entries(text, purpose) {
+    for Entry { kind, span, is_unreadable, row, .. } in entries(text, purpose).map(|entry| entry.in_file(purpose)) {
         let written = &text[span.clone()];
         let replacement = match (kind, row) {
             (Kind::StillListed, Some(row)) if purpose == Purpose::Deny => row.text.into_owned(),

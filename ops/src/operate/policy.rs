@@ -159,7 +159,9 @@ impl Document {
         let mut sentences = BTreeSet::new();
         for (embedded, own) in self.names(draft) {
             let Some((text, purpose)) = self.file(&own).zip(Purpose::of_embedded(&embedded)) else { continue };
-            let remarks = Remarks::on(text, purpose);
+            // Only the stored form of an allow list shows which marks have removed a key. It has the same line numbers.
+            let stored = draft.file(embedded.trim_start_matches(EMBEDDED)).filter(|_| purpose == Purpose::Allow);
+            let remarks = Remarks::on(&stored.map_or(text.into(), |file| String::from_utf8_lossy(&file.data)), purpose);
             sentences.extend(remarks.sentences().iter().map(|sentence| format!("{own}: {sentence}")));
         }
         sentences
@@ -177,8 +179,10 @@ impl Document {
             let mut embed = |extension: &str, secret: bool, reference: &str, text: Option<&str>| {
                 let copy_of = reference.strip_prefix(EMBEDDED).filter(|_| text.is_none()).unwrap_or_default().to_owned();
                 let (name, text) = (format!("{id}.{extension}"), text.unwrap_or_default());
-                let data =
-                    Purpose::of_embedded(&name).map_or_else(|| text.to_owned(), |purpose| key_list::to_stored(text, purpose));
+                // A change elsewhere in the policy leaves a stored list as it is.
+                let is_new = current.file(&name).is_none_or(|stored| stored.data != text);
+                let purpose = Purpose::of_embedded(&name).filter(|_| is_new);
+                let data = purpose.map_or_else(|| text.to_owned(), |purpose| key_list::to_stored(text, purpose));
                 files.push(File { name, data: data.into(), secret, copy_of });
                 format!("{EMBEDDED}{id}.{extension}")
             };
@@ -245,6 +249,21 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_stored_list_loses_a_marked_key_only_when_it_is_edited() {
+        let list = format!("~pc,nodekey:{}\n", "0a".repeat(32));
+        let current = Content {
+            toml: format!("[admission]\nsources = ['allow_file']\nallow_file = '{EMBEDDED}default.allow'\n"),
+            files: vec![File { name: "default.allow".to_owned(), data: list.clone().into(), ..File::default() }],
+        };
+        let stored = |added: &str| {
+            let mut document = Document::of_content(&current).unwrap();
+            document.files.values_mut().for_each(|text| text.push_str(added));
+            document.into_draft(&current).0.files.remove(0).data
+        };
+        assert_eq!([stored(""), stored("# new\n")], [list.clone(), format!("#? {list}# new\n")]);
+    }
 
     proptest! {
         #[test]

@@ -49,6 +49,21 @@ pub(super) fn mark_of(line: &str) -> Commented {
     if cell.contains(" //") { Commented::Yes } else { leading(if before.is_empty() { line } else { before }).max(leading(cell)) }
 }
 
+/// Whether the line, or its key's cell, starts with punctuation or a word that may be a comment mark.
+pub(super) fn has_unknown_mark(line: &str) -> bool {
+    const PUNCTUATION: [char; 12] = ['!', '%', '&', '\'', '*', '-', '/', ':', '?', '\\', '^', '~'];
+    let is_marked = |text: &str| {
+        let text = without_padding(text);
+        let is_bullet = text.starts_with("- ") || text.starts_with("* ");
+        let is_value = || text.trim_start_matches(PUNCTUATION).trim_start_matches(['"', ' ']).starts_with(is_separator);
+        let is_quoted =
+            || text.starts_with('\'') && text.split('\'').skip(2).any(|rest| !rest.starts_with(char::is_alphanumeric));
+        text.starts_with(PUNCTUATION) && !is_bullet && !is_value() && !is_quoted()
+    };
+    let cell = || &line[beside_key(line)[0].rfind(is_separator).map_or(0, |at| at + 1)..];
+    !line.starts_with("nodekey:") && (is_marked(line) || is_marked(cell()) || mark_of(line) == Commented::Perhaps)
+}
+
 /// Whether another key follows the first behind a comment mark, as in `KEY // was KEY`.
 pub(super) fn hides_second_key(line: &str) -> bool {
     let [_, after] = beside_key(line);

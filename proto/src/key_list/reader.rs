@@ -4,7 +4,9 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::cells::{Splitter, continuation_len, has_key, is_separator, unquoted};
-use super::comments::{Commented, blocks, hides_second_key, mark_of, starts_with_hash, without_empty_cells, without_padding};
+use super::comments::{
+    Commented, blocks, has_unknown_mark, hides_second_key, mark_of, starts_with_hash, without_empty_cells, without_padding,
+};
 use super::header::Header;
 use super::row::{has_name, read_row};
 use super::{Entry, Kind, Purpose, Row, STORED_DOUBT, UNREADABLE};
@@ -182,7 +184,7 @@ pub fn entries(text: &str, purpose: Purpose) -> impl Iterator<Item = Entry<'_>> 
                 vec![entry(Kind::Doubtful, None)]
             }
             _ if mark == Commented::Yes && key.is_err() => vec![entry(Kind::CommentedKey, None)],
-            _ if mark != Commented::No && key.is_ok() => vec![listed(row)],
+            _ if key.is_ok() && (mark != Commented::No || has_unknown_mark(&row.text)) => vec![listed(row)],
             _ => vec![entry(Kind::Row, Some(row))],
         }
     })

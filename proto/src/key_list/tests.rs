@@ -86,17 +86,42 @@ fn a_key_behind_another_mark_is_reported_and_not_allowed_but_stays_denied() {
 }
 
 #[test]
-fn a_key_behind_a_name_or_after_a_block_mark_within_a_line_is_listed_and_reported() {
-    for (text, expected) in [
-        ("rem KEY", &["rem/"][..]),
-        ("Rem laptop,KEY", &["Rem laptop/"]),
-        ("name,key\n!urgent,KEY", &["!urgent/"]),
-        ("KEY a,,/* x\nKEY b,,*/", &["a/", "b/"]),
-    ] {
-        assert_eq!(read(text), expected, "{text}");
+fn an_unknown_mark_removes_a_key_from_a_file_but_not_from_a_stored_list() {
+    let marked = [
+        "rem KEY",
+        "Rem pc,KEY",
+        "!pc,KEY",
+        "'KEY",
+        "'KEY Ann's pc",
+        "~pc,KEY",
+        "::pc,KEY",
+        "*pc;KEY",
+        "pc,? KEY",
+        "\"^pc\",KEY",
+    ];
+    for text in marked.iter().flat_map(|line| [format!("nas,KEY\n{line}"), format!("name,key\nnas,KEY\n{line}")]) {
+        let text = with_keys(&text);
+        assert_eq!((read(&text).len(), denied(&to_stored(&text, Purpose::Deny))), (2, vec![true; 2]), "{text}");
         for purpose in [Purpose::Allow, Purpose::Deny] {
-            assert!(remarks(text, purpose).starts_with("1 key looks commented out, but is still listed"), "{text}");
+            assert!(remarks(&text, purpose).starts_with("1 key looks commented out, but is still listed"), "{text}");
         }
+        let stored = to_stored(&text, Purpose::Allow);
+        assert_eq!(read(&stored), ["nas/"], "{text}");
+        assert!(remarks(&stored, Purpose::Allow).contains("is not admitted"), "{text}");
+    }
+    for text in [
+        "'KEY'",
+        "'Ann's pc','KEY'",
+        "- KEY",
+        "* pc,KEY",
+        "?,KEY",
+        "(spare),KEY",
+        "@ann,KEY",
+        "KEY ~pc",
+        "KEY a,,/* x\nKEY b,,*/",
+    ] {
+        let text = with_keys(text);
+        assert_eq!((to_stored(&text, Purpose::Allow), read(&text).contains(&"!".to_owned())), (text, false));
     }
 }
 
@@ -215,10 +240,10 @@ fn keys_apply_in_any_encoding_and_unreadable_names_are_left_out() {
 proptest! {
     #[test]
     fn the_stored_form_lists_the_same_keys(
-        text in "(Title\n)?(name,key\n|Gerät,Schlüssel\n|#,key\n)?((|# |// |//|; |-- |!|rem )(pc,KEY|KEY)(,\\(\\*\\))?\r?\n|/\\*\nKEY\n\\*/\n|<#\nKEY\n#>\n|// note\n){0,6}",
+        text in "(Title\n)?(name,key\n|Gerät,Schlüssel\n|#,key\n)?((|# |// |//|; |-- |!|rem |~|')(pc,KEY|KEY)(,\\(\\*\\))?\r?\n|/\\*\nKEY\n\\*/\n|<#\nKEY\n#>\n|// note\n){0,6}",
         purpose in prop::sample::select(&[Purpose::Allow, Purpose::Deny][..]),
     ) {
-        let listed = |text: &str| -> Vec<_> { entries(text, purpose).filter_map(Entry::into_row).map(|row| (row.line, row.key)).collect() };
+        let listed = |text: &str| -> Vec<_> { entries(text, purpose).filter_map(|entry| entry.in_file(purpose).into_row()).map(|row| (row.line, row.key)).collect() };
         let text = with_keys(&text);
         let stored = to_stored(&text, purpose);
         prop_assert_eq!(listed(&stored), listed(&text));

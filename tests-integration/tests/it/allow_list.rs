@@ -55,14 +55,14 @@ async fn a_doubtful_line_is_a_finding_in_a_file_and_in_a_policy() -> anyhow::Res
     let (list, policy) = (dir.path().join("allow"), dir.path().join("policy.toml"));
     let [urgent, noted, old] = [(); 3].map(|()| NodePrivate::generate());
     let [urgent_key, noted_key, old_key] = [&urgent, &noted, &old].map(|key| key.public().to_text());
-    std::fs::write(&list, format!("name,key,note\n!urgent,{urgent_key},(*)\npc,{noted_key},(*)\n% old,{old_key},\n"))?;
+    std::fs::write(&list, format!("name,key,note\nnas,{urgent_key},/* urgent\npc,{noted_key},*/\n~old,{old_key},\n"))?;
     std::fs::write(&policy, "[admission]\nsources = ['allow_file']\nallow_file = 'allow'\n")?;
     let file = format!("admission.allow_file={}", list.display());
     let cluster = Cluster::start(1, 1, &["admission.sources=allow_file", &file]).await?;
 
     let check = async |name: &str| {
         let refused = format!("{name}: 1 key may be commented out, and is not admitted (line 4)");
-        let listed = format!("{name}: 1 key looks commented out, but is still listed (line 2)");
+        let listed = format!("{name}: 1 key looks commented out, but is still listed (line 3)");
         for key in [&urgent, &noted] {
             TestClient::connect_as(&cluster, "a-1", key.clone()).await?;
         }

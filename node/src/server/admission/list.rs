@@ -154,7 +154,7 @@ impl KeyList {
 
     /// Reads a list of the policy. Any invalid line is an error, because the operator can correct it at once.
     pub(super) fn embedded(name: &Path, bytes: &[u8], kind: ListKind) -> Result<Self, ListError> {
-        Self::of(name, kind, decode(name, bytes, kind)?, None)
+        Self::of(name, kind, parse(name, bytes, kind, Origin::Policy)?, None)
     }
 
     fn of(path: &Path, kind: ListKind, content: Content, seen: Option<FileStamp>) -> Result<Self, ListError> {
@@ -332,18 +332,24 @@ struct Content {
     has_content: bool,
 }
 
+/// Where a list comes from. A stored policy keeps admitting the keys that it admitted when it was applied.
+#[derive(Clone, Copy, PartialEq)]
+enum Origin {
+    File,
+    Policy,
+}
+
 fn read(path: &Path, kind: ListKind) -> Result<Content, ListError> {
     let failed = |source| ListError::Read { path: path.to_owned(), source };
-    decode(path, &input::read(path, FILE_LEN_MAX).map_err(failed)?, kind)
+    parse(path, &input::read(path, FILE_LEN_MAX).map_err(failed)?, kind, Origin::File)
 }
 
-fn decode(path: &Path, bytes: &[u8], kind: ListKind) -> Result<Content, ListError> {
-    parse(path, &key_list::decode(bytes).map_err(|source| ListError::NotText { path: path.to_owned(), source })?, kind)
-}
-
-fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> {
-    let mut content = Content { has_content: !key_list::is_vacant(text), ..Content::default() };
-    for entry in key_list::entries(text, if kind == ListKind::Allow { Purpose::Allow } else { Purpose::Deny }) {
+fn parse(path: &Path, bytes: &[u8], kind: ListKind, origin: Origin) -> Result<Content, ListError> {
+    let text = key_list::decode(bytes).map_err(|source| ListError::NotText { path: path.to_owned(), source })?;
+    let purpose = if kind == ListKind::Allow { Purpose::Allow } else { Purpose::Deny };
+    let mut content = Content { has_content: !key_list::is_vacant(&text), ..Content::default() };
+    for entry in key_list::entries(&text, purpose) {
+        let entry = if origin == Origin::File { entry.in_file(purpose) } else { entry };
         content.remarks.add(&entry);
         let Some(row) = entry.into_row() else { continue };
         let app = row.app().filter(|_| kind == ListKind::Deny).map(str::to_owned);
@@ -370,7 +376,8 @@ fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> 
 pub(crate) fn fuzz(data: &[u8]) {
     for kind in [ListKind::Allow, ListKind::Deny] {
         drop(
-            decode(Path::new("list"), data, kind).map(|content| content.bad.map(|bad| bad.error(Path::new("list")).to_string())),
+            parse(Path::new("list"), data, kind, Origin::File)
+                .map(|content| content.bad.map(|bad| bad.error(Path::new("list")).to_string())),
         );
     }
 }

@@ -167,9 +167,16 @@ fn an_emptied_list_applies_only_if_it_has_a_comment_or_allowed_one_key() {
 }
 
 #[test]
+fn a_stored_list_keeps_a_key_that_a_file_would_not_admit() {
+    let text = format!("~pc,{}", lines(&keys::<2>()));
+    let count = |origin| parse(Path::new("allow"), text.as_bytes(), ListKind::Allow, origin).unwrap().keys.len();
+    assert_eq!([Origin::File, Origin::Policy].map(count), [1, 2]);
+}
+
+#[test]
 fn a_carriage_return_ends_a_comment() {
     let text = format!("# lost machines\n{}", lines(&keys::<2>())).replace('\n', "\r");
-    assert_eq!(parse(Path::new("deny"), &text, ListKind::Deny).unwrap().keys.len(), 2);
+    assert_eq!(parse(Path::new("deny"), text.as_bytes(), ListKind::Deny, Origin::File).unwrap().keys.len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
