@@ -195,9 +195,9 @@ async fn form_or_report(fleet: &Fleet, mut request: v1::InitClusterRequest) -> R
         return change_access(fleet, &request).await;
     }
     if !fleet.fleet_id().is_empty() {
-        // A fleet that has issued join tokens is closed on purpose, so only an explicit request opens it.
-        let uses_tokens = fleet.records.state().join_closed && fleet.records.tokens().iter().any(is_join_token);
-        let join_closed = join_closed || (request.join_policy.is_empty() && uses_tokens);
+        // A fleet that has issued join tokens, or has had other members, is closed on purpose. Only an explicit request opens it.
+        let was_shared = fleet.records.tokens().iter().any(is_join_token) || !fleet.records.state().evicted.is_empty();
+        let join_closed = join_closed || (request.join_policy.is_empty() && fleet.records.state().join_closed && was_shared);
         let operator_ca_der = request.operator_ca_der.clone();
         grow(fleet, v1::GrowFleet { join_closed, operator_ca_der, ..v1::GrowFleet::default() }).await?;
     }

@@ -75,6 +75,13 @@ async fn a_closed_fleet_admits_only_the_node_that_a_use_names() {
     assert!(admin.redeem(&named(3, 7)).await.unwrap_err().to_string().contains("used up"));
     let nodes = [first, second];
     all_healthy(&nodes).await;
+
+    // The evicted server still has the mesh key, so the fleet stays closed when no token is left.
+    let admin = &nodes[0].handles.admin;
+    admin.evict_node("b1", ANY_COST).await.unwrap();
+    admin.change_tokens(&Action::Revoke(token("join").id)).await.unwrap();
+    admin.form_fleet(v1::InitClusterRequest::default()).await.unwrap();
+    assert_eq!(nodes[0].cluster().join_policy, "closed");
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 
