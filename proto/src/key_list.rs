@@ -54,6 +54,7 @@ pub struct Entry<'a> {
     line: usize,
     span: Range<usize>,
     is_unreadable: bool,
+    has_unknown_mark: bool,
     row: Option<Row<'a>>,
 }
 
@@ -66,11 +67,7 @@ impl<'a> Entry<'a> {
     /// The entry as it applies in a file rather than in a stored policy: an allow list admits no key behind an unknown mark.
     #[must_use]
     pub fn in_file(self, purpose: Purpose) -> Self {
-        let is_allowed = purpose == Purpose::Allow && self.kind == Kind::StillListed;
-        match self.row.as_ref().is_some_and(|row| is_allowed && comments::has_unknown_mark(&row.text)) {
-            true => Self { kind: Kind::Doubtful, row: None, ..self },
-            false => self,
-        }
+        if purpose == Purpose::Allow && self.has_unknown_mark { Self { kind: Kind::Doubtful, row: None, ..self } } else { self }
     }
 }
 

@@ -32,6 +32,10 @@ pub(super) fn starts_with_hash(line: &str) -> bool {
     text.starts_with('#') && !FORMULA_ERRORS.iter().any(|error| text.starts_with(error))
 }
 
+fn starts_with_rem(text: &str) -> bool {
+    text.get(.."rem ".len()).is_some_and(|start| start.eq_ignore_ascii_case("rem "))
+}
+
 /// Classifies a line by the marks at its start and at the start of the key's cell.
 pub(super) fn mark_of(line: &str) -> Commented {
     let leading = |text| {
@@ -41,8 +45,7 @@ pub(super) fn mark_of(line: &str) -> Commented {
         if !is_name && MARKS.iter().chain(SIGNS.iter().filter(|_| !is_value)).any(|mark| text.starts_with(mark)) {
             return Commented::Yes;
         }
-        let is_rem = text.get(.."rem ".len()).is_some_and(|start| start.eq_ignore_ascii_case("rem "));
-        if is_name || is_rem { Commented::Perhaps } else { Commented::No }
+        if is_name || starts_with_rem(text) { Commented::Perhaps } else { Commented::No }
     };
     let [before, _] = beside_key(line);
     let cell = before.rsplit(is_separator).next().unwrap_or_default();
@@ -58,10 +61,10 @@ pub(super) fn has_unknown_mark(line: &str) -> bool {
         let is_value = || text.trim_start_matches(PUNCTUATION).trim_start_matches(['"', ' ']).starts_with(is_separator);
         let is_quoted =
             || text.starts_with('\'') && text.split('\'').skip(2).any(|rest| !rest.starts_with(char::is_alphanumeric));
-        text.starts_with(PUNCTUATION) && !is_bullet && !is_value() && !is_quoted()
+        starts_with_rem(text) || (text.starts_with(PUNCTUATION) && !is_bullet && !is_value() && !is_quoted())
     };
     let cell = || &line[beside_key(line)[0].rfind(is_separator).map_or(0, |at| at + 1)..];
-    !line.starts_with("nodekey:") && (is_marked(line) || is_marked(cell()) || mark_of(line) == Commented::Perhaps)
+    !line.starts_with("nodekey:") && (is_marked(line) || is_marked(cell()))
 }
 
 /// Whether another key follows the first behind a comment mark, as in `KEY // was KEY`.

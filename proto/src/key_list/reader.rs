@@ -146,7 +146,7 @@ pub fn entries(text: &str, purpose: Purpose) -> impl Iterator<Item = Entry<'_>> 
 
     records.flat_map(move |Record { line, span, text, mark, is_last }| {
         let is_unreadable = text.contains(UNREADABLE);
-        let entry = |kind, row| Entry { kind, line, span: span.clone(), is_unreadable, row };
+        let entry = |kind, row| Entry { kind, line, span: span.clone(), is_unreadable, has_unknown_mark: false, row };
         let mark = if starts_with_semicolon(&text) { mark.max(after_semicolon(&text)) } else { mark };
         let skipped = match purpose {
             _ if header_line == Some(line) => Some(Kind::Header),
@@ -184,7 +184,8 @@ pub fn entries(text: &str, purpose: Purpose) -> impl Iterator<Item = Entry<'_>> 
                 vec![entry(Kind::Doubtful, None)]
             }
             _ if mark == Commented::Yes && key.is_err() => vec![entry(Kind::CommentedKey, None)],
-            _ if key.is_ok() && (mark != Commented::No || has_unknown_mark(&row.text)) => vec![listed(row)],
+            _ if key.is_ok() && has_unknown_mark(&row.text) => vec![Entry { has_unknown_mark: true, ..listed(row) }],
+            _ if key.is_ok() && mark != Commented::No => vec![listed(row)],
             _ => vec![entry(Kind::Row, Some(row))],
         }
     })

@@ -86,6 +86,21 @@ fn a_key_behind_another_mark_is_reported_and_not_allowed_but_stays_denied() {
 }
 
 #[test]
+fn a_stored_list_keeps_and_reports_a_key_behind_a_name_or_after_a_block_mark_within_a_line() {
+    for (text, expected) in [
+        ("rem KEY", &["rem/"][..]),
+        ("Rem laptop,KEY", &["Rem laptop/"]),
+        ("name,key\n!urgent,KEY", &["!urgent/"]),
+        ("KEY a,,/* x\nKEY b,,*/", &["a/", "b/"]),
+    ] {
+        assert_eq!(read(text), expected, "{text}");
+        for purpose in [Purpose::Allow, Purpose::Deny] {
+            assert!(remarks(text, purpose).starts_with("1 key looks commented out, but is still listed"), "{text}");
+        }
+    }
+}
+
+#[test]
 fn an_unknown_mark_removes_a_key_from_a_file_but_not_from_a_stored_list() {
     let marked = [
         "rem KEY",
