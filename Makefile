@@ -14,10 +14,10 @@ BINARIES := build --workspace --bins --example echo
 SAME_FEATURES := -p causeway-test-features
 TERRAFORM ?= $(shell command -v terraform || command -v tofu)
 # Those that need a provider are tested by `make cloud-test`.
-TERRAFORM_MODULES := $(patsubst %/versions.tf,%,$(shell grep -L required_providers $(sort $(wildcard terraform/modules/*/versions.tf terraform/modules/region/*/versions.tf terraform/modules/region/*/node/versions.tf terraform/fleets/*/versions.tf))))
+TERRAFORM_MODULES := $(patsubst %/versions.tf,%,$(shell grep -L required_providers $(sort $(wildcard terraform/modules/*/versions.tf terraform/modules/region/*/versions.tf))))
 
 # Terraform asks nothing, calls nobody and reads no personal configuration.
-terraform_env = CHECKPOINT_DISABLE=1 TF_IN_AUTOMATION=1 TF_CLI_CONFIG_FILE=/dev/null
+terraform_env = CAUSEWAY_CLI=$(or $(CAUSEWAY_CLI),$(abspath $(TARGET_DIR))/debug/causeway) CHECKPOINT_DISABLE=1 TF_IN_AUTOMATION=1 TF_CLI_CONFIG_FILE=/dev/null
 
 .PHONY: help
 help: ## Lists the recipes
@@ -79,7 +79,7 @@ script-check:
 	if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
 	shellcheck --external-sources .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/runner/rustc tests-integration/interop/{clouds-go/build,grpc-python/check} ops/package/{cli,compile,dist,image,push,rootfs,tests/{docker*,emulated,image,journey*,machines}} ops/helm/tests/* ops/systemd/{tune,writable-paths} ops/web/{install,tests/run}
-	shellcheck --shell=sh ops/src/install/machine/{first-boot,apply/authorize}.sh
+	shellcheck --shell=sh ops/src/install/{machine/first-boot,apply/host/authorize}.sh
 	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key,policy.secretName=policy; else echo "skipped: helm is not installed"; fi
 
 .PHONY: go-check

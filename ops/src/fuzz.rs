@@ -10,12 +10,12 @@ use clap::Parser;
 use crate::base::short_key::ShortKey;
 use crate::base::{quote, text};
 use crate::cli::args;
+use crate::install::apply;
 use crate::install::config::{Config, key};
-use crate::install::machine::apply;
 use crate::install::machine::spec::NodeWanted;
 use crate::install::setup::change::comments;
 use crate::install::setup::ipv6::stable_address;
-use crate::install::{derper, guard, local};
+use crate::install::{derper, guard, local, provider};
 use crate::operate::{backup, policy};
 use crate::publish::map::Entry;
 use crate::publish::{headscale, tailscale};
@@ -33,6 +33,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("short_key", |data| drop(ShortKey::parse(&String::from_utf8_lossy(data)).map(|key| key.search()))),
     ("tailnet_policy", |data| tailnet_policy(&String::from_utf8_lossy(data))),
     ("terraform_plan", |data| drop(guard::Plan::read(&String::from_utf8_lossy(data)).map(|plan| plan.reasons()))),
+    ("terraform_value", |data| drop(provider::plugin::value::decode(data))),
     ("units", causeway_proto::testing::fuzz::units),
 ];
 
@@ -62,7 +63,7 @@ fn headscale_config(text: &str) {
 fn installer_node(json: &str) {
     drop(local::spec::NodeSpec::parse(json).map(|spec| spec.overrides()));
     drop((apply::desired::Desired::parse(json), apply::Found::parse(json), apply::Inventory::parse(json)));
-    drop(apply::destroy::Kept::parse(json));
+    drop(apply::scope::Kept::parse(json));
     if let Ok(Ok(config)) = serde_json::from_str::<NodeWanted>(json).map(|wanted| wanted.config_toml()) {
         assert!(config.parse::<toml::Table>().is_ok(), "{config}");
     }

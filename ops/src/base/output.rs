@@ -106,8 +106,18 @@ impl<'a> Output<'a> {
     }
 }
 
+tokio::task_local! {
+    static LISTENER: Box<dyn Fn(&str)>;
+}
+
+/// Runs `work`, and also passes its notes to `listener`.
+pub(crate) async fn with_notes<T>(listener: impl Fn(&str) + 'static, work: impl Future<Output = T>) -> T {
+    LISTENER.scope(Box::new(listener), work).await
+}
+
 /// Prints a note for the user on standard error.
 pub(crate) fn note(text: &str) {
+    LISTENER.try_with(|listener| listener(&printable(text))).ok();
     drop(writeln!(io::stderr(), "causeway: {}", printable(text)));
 }
 

@@ -8,6 +8,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::Context;
+use causeway_proto::id::NodeId;
 use causeway_rpc::v1::operator_client::OperatorClient;
 use clap::Args;
 use hyper_util::rt::TokioIo;
@@ -456,5 +457,9 @@ impl Asked {
     pub(crate) async fn open(&self, timeout: Duration) -> Result<Client, Failure> {
         let session = if person::is_forwarded(&self.socket) { SSH_SESSION_TIME } else { Duration::ZERO };
         open(&Target::Socket(self.socket.clone()), timeout + session).await
+    }
+
+    pub(crate) async fn id(&self) -> Result<NodeId, Failure> {
+        Ok(NodeId(self.open(DEFAULT_TIMEOUT).await?.node_status().await?.node.unwrap_or_default().node_id))
     }
 }

@@ -9,6 +9,14 @@ use causeway_secret_file::input;
 /// The SSH destination behind each local socket that this process has forwarded.
 static FORWARDED: Mutex<BTreeMap<PathBuf, String>> = Mutex::new(BTreeMap::new());
 
+/// Names the person for a command that runs on a server on their behalf.
+const CALLER_VARIABLE: &str = "CAUSEWAY_CALLER";
+
+/// The argument of `env` that names the person to a `causeway` behind `ssh DESTINATION`.
+pub(crate) fn assignment(destination: &str) -> String {
+    format!("{CALLER_VARIABLE}={}", person(Some(destination), &|name| std::env::var(name).ok()).unwrap_or_default())
+}
+
 /// Records that `socket` leads to a node through `ssh DESTINATION`.
 pub(crate) fn record_forwarding(socket: &Path, destination: String) {
     FORWARDED.lock().unwrap_or_else(PoisonError::into_inner).insert(socket.to_owned(), destination);
@@ -28,7 +36,9 @@ pub(super) fn user_agent(socket: &Path) -> Option<String> {
 fn person(ssh_destination: Option<&str>, environment: &dyn Fn(&str) -> Option<String>) -> Option<String> {
     let first_of = |names: &[&str]| names.iter().filter_map(|name| environment(name)).find(|user| !user.is_empty());
     let sudo_user = first_of(&["SUDO_USER", "DOAS_USER"]);
-    let Some(destination) = ssh_destination else { return Some(format!("{} via sudo", sudo_user?)) };
+    let Some(destination) = ssh_destination else {
+        return first_of(&[CALLER_VARIABLE]).or_else(|| Some(format!("{} via sudo", sudo_user?)));
+    };
     let user = sudo_user
         .or_else(|| first_of(&["USER", "LOGNAME"]))
         .or_else(|| ACCOUNT_NAME.clone())

@@ -132,6 +132,21 @@ impl Config {
         value(self) == value(other)
     }
 
+    /// Each key with its section, and its value as TOML.
+    pub(crate) fn settings(&self) -> Vec<(String, String)> {
+        fn collect(name: &str, value: &toml::Value, found: &mut Vec<(String, String)>) {
+            match value {
+                toml::Value::Table(table) if !table.is_empty() || name.is_empty() => {
+                    table.iter().for_each(|(key, value)| collect(format!("{name}.{key}").trim_start_matches('.'), value, found));
+                }
+                value => found.push((name.to_owned(), value.to_string())),
+            }
+        }
+        let mut found = Vec::new();
+        self.values().iter().for_each(|values| collect("", values, &mut found));
+        found
+    }
+
     fn values(&self) -> Option<toml::Value> {
         self.to_string().parse().ok().map(toml::Value::Table)
     }

@@ -22,6 +22,8 @@ pub(crate) enum Rule {
     Rolling,
     /// Destroy more than half of a region.
     Region,
+    /// Leave Headscale without a link.
+    Unlink,
     /// Change a certificate authority.
     Ca,
 }
@@ -47,6 +49,8 @@ impl Plan {
             (Rule::Rolling, rules::mesh_key(self)),
             (Rule::Rolling, rules::first_policy(self)),
             (Rule::Region, rules::regions(self)),
+            (Rule::Region, rules::fleet(self)),
+            (Rule::Unlink, rules::unlink(self)),
             (Rule::Ca, rules::authorities(self)),
         ];
         rules.into_iter().flat_map(|(rule, texts)| texts.into_iter().map(move |text| Reason { rule, text })).collect()

@@ -84,7 +84,7 @@ impl Host {
             if reload(&self.socket).await?.problems.is_empty() {
                 return Ok(());
             }
-            self.prepare_restart(deadline).await?;
+            prepare_restart(&self.socket, deadline).await?;
         }
         self.restart(wait).await
     }
@@ -141,20 +141,20 @@ impl Host {
         })
         .await
     }
+}
 
-    /// Waits for the maintenance lease, and drains the node if its clients have another one to go to.
-    async fn prepare_restart(&self, deadline: Instant) -> anyhow::Result<()> {
-        let mut operator = connect(&self.socket).await?;
-        let status = operator.node_status().await.map_err(Failure::from)?;
-        if !status.fleet_id.is_empty() {
-            let node = status.node.unwrap_or_default();
-            node.check_release()?;
-            drain::end_abandoned(&mut operator).await;
-            restart::prepare(&mut operator, &node.name, NodeId(node.node_id), Reason::Maintenance(DRAIN_REASON).into(), deadline)
-                .await?;
-        }
-        Ok(())
+/// Waits for the maintenance lease, and drains the node if its clients have another one to go to.
+pub(crate) async fn prepare_restart(socket: &Path, deadline: Instant) -> anyhow::Result<()> {
+    let mut operator = connect(socket).await?;
+    let status = operator.node_status().await.map_err(Failure::from)?;
+    if !status.fleet_id.is_empty() {
+        let node = status.node.unwrap_or_default();
+        node.check_release()?;
+        drain::end_abandoned(&mut operator).await;
+        restart::prepare(&mut operator, &node.name, NodeId(node.node_id), Reason::Maintenance(DRAIN_REASON).into(), deadline)
+            .await?;
     }
+    Ok(())
 }
 
 /// Calls `probe` until it returns a value or fails.

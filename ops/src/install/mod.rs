@@ -1,5 +1,6 @@
 //! Installs nodes: on this server, on machines over SSH, and as local processes.
 
+pub(crate) mod apply;
 pub(crate) mod config;
 #[cfg(target_os = "linux")]
 pub(crate) mod container;
@@ -15,6 +16,8 @@ pub(crate) mod machine;
 mod paths;
 mod plan;
 pub(crate) mod policy;
+#[cfg(unix)]
+pub(crate) mod provider;
 pub mod ready;
 #[cfg(target_os = "linux")]
 pub(crate) mod setup;

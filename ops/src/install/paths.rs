@@ -16,8 +16,8 @@ pub(super) const ROSTER: &str = "/etc/causeway/roster.json";
 pub(super) const INVENTORY: &str = "/etc/causeway/inventory.json";
 /// The digest of the release that Terraform has installed, and that of its programs.
 pub(super) const RELEASE_RECORD: &str = "/etc/causeway/release.sha256";
-/// The clients that Terraform's last applied policy admits.
-pub(super) const DECLARED_ACCESS: &str = "/etc/causeway/declared-access.json";
+/// The settings for which an apply has begun to restart the node.
+pub(super) const PENDING: &str = "/etc/causeway/pending-restart";
 /// Where a node keeps the mesh key that it was enrolled with.
 pub(super) const ENROLLED_MESH_KEY: &str = "/var/lib/causeway/mesh.key";
 /// The name and generation of the node that Terraform has installed or adopted. It is written before the node's data.

@@ -39,9 +39,6 @@ pub(crate) struct InstallPolicyArgs {
     /// Undo this removal: a key, another name that `policy diff` lists, or @FILE with one per line. Repeatable.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) readmit: Vec<String>,
-    /// Apply the file as Terraform's declaration, which undoes any removal that it lacks.
-    #[arg(long, hide = true, conflicts_with = "readmit")]
-    pub(crate) declared: bool,
 }
 
 /// Calls `submit` to apply the policy through a voter among `nodes`. Retries transient failures for up to `args.wait`.

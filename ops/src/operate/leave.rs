@@ -169,8 +169,8 @@ pub(crate) async fn check_successor_may_join(node: &str, settings: &Settings) ->
 /// Returns once the node behind `socket` may be stopped permanently.
 pub(crate) async fn go(name: &str, socket: PathBuf, how: &GoArgs, settings: &Settings) -> Result<(), Failure> {
     let (successor, unreachable) = (how.successor, Some(Unreachable::Continue));
-    let then = LeaveArgs { ends: !successor, successor, id: None, unreachable, after: how.after };
     let settings = Settings { target: Ok(Target::Socket(socket)), limit: Some(how.wait), ..settings.clone() };
+    let then = LeaveArgs { ends: !successor, successor, id: None, unreachable, after: how.after };
     leave(name, DrainArgs::default(), &then, &settings).await.map(drop)
 }
 

@@ -15,7 +15,7 @@ use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::poll::{Polled, poll_send};
 use crate::client::api::Operator;
-use crate::client::connection::{Asked, DEFAULT_TIMEOUT, QUESTION_TIMEOUT};
+use crate::client::connection::{Asked, DEFAULT_TIMEOUT, QUESTION_TIMEOUT, Settings, Target};
 
 /// A node may count as reachable for this long after it has stopped.
 pub(crate) const SILENCE_WAIT: Duration = Duration::from_secs(8);
@@ -94,6 +94,11 @@ pub(crate) async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
     Err(Failure::Failed(anyhow::anyhow!(
         "none of these nodes is a voter: `causeway cluster status` on any of them lists the voters"
     )))
+}
+
+/// The settings that connect to a voter among `nodes`.
+pub(crate) async fn through_voter(nodes: &[Asked], settings: &Settings) -> Result<Settings, Failure> {
+    Ok(Settings { target: Ok(Target::Socket(voter(nodes).await?.socket.clone())), ..settings.clone() })
 }
 
 /// Forms a fleet from these nodes, or aligns the existing fleet with them. Evicts only the nodes in the roster in `store`. Then waits

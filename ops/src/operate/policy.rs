@@ -4,7 +4,6 @@
 //! the text refers to it as `fleet:NAME`. Units and the comments of key lists are rewritten so that all nodes read them alike, for a
 //! mixed fleet and a rollback. Nodes validate the rest.
 
-pub(crate) mod access;
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "`init` makes most of the edits"))]
 pub(crate) mod edit;
 mod identity;

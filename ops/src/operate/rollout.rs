@@ -23,15 +23,14 @@ use self::gate::{Before, Turn};
 use self::lock::Lock;
 pub(crate) use self::order::runs;
 use self::order::{Next, Rollout};
-use super::release::Release;
-use super::{members, restart};
+use super::restart;
 use crate::VERSION;
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, note};
 use crate::base::poll::{Polled, poll};
 use crate::base::values::parse_duration;
 use crate::client::api::Operator;
-use crate::client::connection::{Asked, Settings, Target};
+use crate::client::connection::Settings;
 use crate::client::names::Names;
 
 /// The placeholder for a node's name in the operator's command.
@@ -59,6 +58,12 @@ pub(crate) struct ReleaseArgs {
     /// Time that the fleet must stay healthy before the next node is upgraded.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub(crate) watch: Duration,
+}
+
+impl ReleaseArgs {
+    pub(crate) fn rollout(&self) -> RolloutArgs {
+        RolloutArgs { wait: self.wait, watch: self.watch, ..RolloutArgs::default() }
+    }
 }
 
 /// Options of `causeway rollout`.
@@ -178,22 +183,6 @@ pub(crate) async fn run_with(
         ([node], _) => format!("{node} now runs {}", rolled.to),
         (nodes, _) => format!("{} now run {}", nodes.join(", "), rolled.to),
     })?)
-}
-
-/// Runs a rollout on `nodes`. Each is upgraded by running this program with the arguments `upgrade` and the node's name.
-pub(crate) async fn run_own(
-    nodes: &[Asked],
-    upgrade: &[&str],
-    how: &ReleaseArgs,
-    settings: &Settings,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let release: Release = serde_json::from_str(&how.release).map_err(|error| Failure::Usage(format!("--release: {error}")))?;
-    let own = std::env::current_exe().context("failed to find the path of this executable")?.display().to_string();
-    let command = [&[&*own], upgrade, &[PLACE, "--release", &how.release]].concat().into_iter().map(str::to_owned).collect();
-    let args = RolloutArgs { to: Some(release.version), wait: how.wait, watch: how.watch, command, ..RolloutArgs::default() };
-    let voter = Target::Socket(members::voter(nodes).await?.socket.clone());
-    run(args, &Settings { target: Ok(voter), ..settings.clone() }, output).await
 }
 
 struct AtWork<F> {

@@ -2,6 +2,9 @@ terraform {
   required_version = ">= 1.11"
 
   required_providers {
+    causeway = {
+      source = "causeway.invalid/causeway/causeway"
+    }
     aws = {
       source  = "hashicorp/aws"
       version = "~> 6.10"

@@ -1,43 +1,33 @@
 # A fleet at DigitalOcean.
 
+module "inputs" {
+  source = "../../modules/inputs"
+
+  given  = { fleet = var.fleet, regions = var.regions, headscale = var.headscale, acme = var.acme, birth = var.birth, derp_map = var.derp_map, release = var.release }
+  target = "digitalocean"
+}
+
 locals {
-  fleet    = merge(var.fleet, { acme = var.acme, birth = var.birth })
+  given = module.inputs.values
+
+  fleet    = merge(local.given.fleet, { acme = local.given.acme, birth = local.given.birth })
   operator = { cidrs = var.operator_cidrs, mesh_key_file = var.mesh_key_file, ssh_key_file = var.ssh_key_file, state_dir = var.state_dir, release = module.release.release }
   machines = merge([for region in module.region : region.machines]...)
 
-  waits_for_dns = var.acme != null && var.zone == null
-}
-
-module "release" {
-  source = "../../modules/release"
-
-  release = var.release
-}
-
-module "policy" {
-  source = "../../modules/policy"
-
-  policy = var.policy
+  waits_for_dns = local.given.acme != null && var.zone == null
 }
 
 module "settings" {
   source = "../../modules/settings"
 
   config         = var.config
-  regions        = { for code in keys(var.regions) : code => try(var.machines[code], var.machines.all, {}) }
-  require_policy = var.policy != null || var.headscale != null
-}
-
-module "topology" {
-  source = "../../modules/topology"
-
-  fleet   = local.fleet
-  regions = var.regions
+  regions        = { for code in keys(local.given.regions) : code => try(var.machines[code], var.machines.all, {}) }
+  require_policy = var.policy != null || local.given.headscale != null
 }
 
 module "region" {
   source   = "../../modules/region/digitalocean"
-  for_each = var.regions
+  for_each = local.given.regions
 
   fleet    = local.fleet
   code     = each.key
@@ -48,14 +38,6 @@ module "region" {
   cli      = var.cli
 }
 
-module "plan" {
-  source = "../../modules/plan"
-
-  fleet    = local.fleet
-  regions  = var.regions
-  machines = local.machines
-}
-
 module "peering" {
   source   = "../../modules/peering/digitalocean"
   for_each = module.region
@@ -63,8 +45,8 @@ module "peering" {
   attach         = each.value.attach
   peer_cidrs     = module.plan.peer_cidrs
   operator_cidrs = var.operator_cidrs
-  port           = var.fleet.ports.internal
-  operator_ports = [for name, listener in var.fleet.listeners : listener.port if name == "operator"]
+  port           = local.given.fleet.ports.internal
+  operator_ports = [for name, listener in local.given.fleet.listeners : listener.port if name == "operator"]
 }
 
 module "dns" {
@@ -82,11 +64,12 @@ module "operate" {
   fleet         = local.fleet
   machines      = local.machines
   ssh           = merge([for region in module.region : region.ssh]...)
-  derp_map      = var.derp_map
-  policy        = module.policy.policy
-  headscale     = var.headscale
+  derp_map      = local.given.derp_map
+  overrides     = module.inputs.overrides
+  policy        = var.policy
+  headscale     = local.given.headscale
   ssh_key_file  = var.ssh_key_file
-  plan          = { voters = module.plan.voters, digest = module.plan.digest }
+  plan          = { voters = module.plan.voters }
   mesh_key_file = var.mesh_key_file
   release       = module.release.release
   cli           = var.cli
@@ -95,5 +78,7 @@ module "operate" {
   watch         = var.watch
 
   overwrite_revocations = var.overwrite_revocations
+  take_over             = var.take_over
+  give_up               = var.give_up
   external_dns_records  = local.waits_for_dns ? module.plan.dns_records : {}
 }

@@ -1,46 +1,35 @@
 # A fleet at Hetzner and AWS. Every region says at which.
 
+module "inputs" {
+  source = "../../modules/inputs"
+
+  given = { fleet = var.fleet, regions = var.regions, headscale = var.headscale, acme = var.acme, birth = var.birth, derp_map = var.derp_map, release = var.release }
+}
+
 locals {
-  fleet          = merge(var.fleet, { acme = var.acme, birth = var.birth })
+  given = module.inputs.values
+
+  fleet          = merge(local.given.fleet, { acme = local.given.acme, birth = local.given.birth })
   operator       = { cidrs = var.operator_cidrs, mesh_key_file = var.mesh_key_file, ssh_key_file = var.ssh_key_file, state_dir = var.state_dir, release = module.release.release }
-  operator_ports = [for name, listener in var.fleet.listeners : listener.port if name == "operator"]
+  operator_ports = [for name, listener in local.given.fleet.listeners : listener.port if name == "operator"]
 
   regions  = merge(module.hetzner, module.aws)
   machines = merge([for region in local.regions : region.machines]...)
 
-  waits_for_dns = var.acme != null && var.zone == null
-}
-
-module "release" {
-  source = "../../modules/release"
-
-  release = var.release
-}
-
-module "policy" {
-  source = "../../modules/policy"
-
-  policy = var.policy
+  waits_for_dns = local.given.acme != null && var.zone == null
 }
 
 module "settings" {
   source = "../../modules/settings"
 
   config         = var.config
-  regions        = { for code in keys(var.regions) : code => try(var.machines[code], {}) }
-  require_policy = var.policy != null || var.headscale != null
-}
-
-module "topology" {
-  source = "../../modules/topology"
-
-  fleet   = local.fleet
-  regions = var.regions
+  regions        = { for code in keys(local.given.regions) : code => try(var.machines[code], {}) }
+  require_policy = var.policy != null || local.given.headscale != null
 }
 
 module "hetzner" {
   source   = "../../modules/region/hetzner"
-  for_each = { for code, region in var.regions : code => region if region.target == "hetzner" }
+  for_each = { for code, region in local.given.regions : code => region if region.target == "hetzner" }
 
   fleet    = local.fleet
   code     = each.key
@@ -53,7 +42,7 @@ module "hetzner" {
 
 module "aws" {
   source   = "../../modules/region/aws"
-  for_each = { for code, region in var.regions : code => region if region.target == "aws" }
+  for_each = { for code, region in local.given.regions : code => region if region.target == "aws" }
 
   fleet    = local.fleet
   code     = each.key
@@ -64,14 +53,6 @@ module "aws" {
   cli      = var.cli
 }
 
-module "plan" {
-  source = "../../modules/plan"
-
-  fleet    = local.fleet
-  regions  = var.regions
-  machines = local.machines
-}
-
 module "peering_hetzner" {
   source   = "../../modules/peering/hetzner"
   for_each = module.hetzner
@@ -79,7 +60,7 @@ module "peering_hetzner" {
   attach         = each.value.attach
   peer_cidrs     = module.plan.peer_cidrs
   operator_cidrs = var.operator_cidrs
-  port           = var.fleet.ports.internal
+  port           = local.given.fleet.ports.internal
   operator_ports = local.operator_ports
 }
 
@@ -90,7 +71,7 @@ module "peering_aws" {
   attach         = each.value.attach
   peer_cidrs     = module.plan.peer_cidrs
   operator_cidrs = var.operator_cidrs
-  port           = var.fleet.ports.internal
+  port           = local.given.fleet.ports.internal
   operator_ports = local.operator_ports
 }
 
@@ -109,11 +90,12 @@ module "operate" {
   fleet         = local.fleet
   machines      = local.machines
   ssh           = merge([for region in local.regions : region.ssh]...)
-  derp_map      = var.derp_map
-  policy        = module.policy.policy
-  headscale     = var.headscale
+  derp_map      = local.given.derp_map
+  overrides     = module.inputs.overrides
+  policy        = var.policy
+  headscale     = local.given.headscale
   ssh_key_file  = var.ssh_key_file
-  plan          = { voters = module.plan.voters, digest = module.plan.digest }
+  plan          = { voters = module.plan.voters }
   mesh_key_file = var.mesh_key_file
   release       = module.release.release
   cli           = var.cli
@@ -122,5 +104,7 @@ module "operate" {
   watch         = var.watch
 
   overwrite_revocations = var.overwrite_revocations
+  take_over             = var.take_over
+  give_up               = var.give_up
   external_dns_records  = local.waits_for_dns ? module.plan.dns_records : {}
 }

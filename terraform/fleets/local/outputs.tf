@@ -1,10 +1,6 @@
-locals {
-  status = try(jsondecode(file(module.operate.status_file)), {})
-}
-
 output "derpmap_url" {
   description = "URL at which the fleet serves its DERP map."
-  value       = try(local.status.derpmap_url, null)
+  value       = "https://${values(local.machines)[0].public_ipv4}:${local.fleet.ports.https}/derpmap"
 }
 
 output "ca_file" {

@@ -1,51 +1,47 @@
-# A fleet on machines that are there already, reached by SSH. Needs the built-in provider only.
+# A fleet on machines that are there already, reached by SSH.
 
-# Paths stay as they are given, so that the state suits every checkout.
+module "inputs" {
+  source = "../../modules/inputs"
+
+  given  = { fleet = var.fleet, regions = var.regions, hosts = var.hosts, headscale = var.headscale, acme = var.acme, derp_map = var.derp_map, release = var.release }
+  target = "ssh"
+}
+
 locals {
+  given = module.inputs.values
+
   # Without the default file, the key exists only on the servers.
   mesh_key_file = var.mesh_key_file == "mesh.key" && !fileexists("mesh.key") ? null : var.mesh_key_file
   settings = {
-    hosts         = var.hosts
+    hosts         = local.given.hosts
     release       = module.release.release
     mesh_key_file = coalesce(var.mesh_key_file, "mesh.key")
     key_file      = var.ssh_key_file
-    acme          = var.acme
+    acme          = local.given.acme
   }
-  dns_records = { for key, record in module.plan.dns_records : key => record if var.acme != null && contains(keys(module.topology.nodes), dirname(key)) }
-}
-
-module "release" {
-  source = "../../modules/release"
-
-  release = var.release
-}
-
-module "policy" {
-  source = "../../modules/policy"
-
-  policy = var.policy
+  dns_records = { for key, record in module.plan.dns_records : key => record if local.given.acme != null && contains(keys(module.topology.nodes), dirname(key)) }
 }
 
 module "settings" {
   source = "../../modules/settings"
 
   config         = var.config
-  regions        = { for code in keys(var.regions) : code => local.settings }
-  require_policy = var.policy != null || var.headscale != null
+  regions        = { for code in keys(local.given.regions) : code => local.settings }
+  require_policy = var.policy != null || local.given.headscale != null
 }
 
 module "topology" {
   source = "../../modules/topology"
 
-  fleet   = var.fleet
-  regions = var.regions
+  fleet   = local.given.fleet
+  regions = local.given.regions
 }
 
 module "region" {
   source   = "../../modules/region/ssh"
-  for_each = var.regions
+  for_each = local.given.regions
 
-  fleet    = var.fleet
+  fleet    = local.given.fleet
   code     = each.key
   region   = each.value
   nodes    = module.topology.nodes_by_region[each.key]
@@ -55,22 +51,23 @@ module "region" {
 module "plan" {
   source = "../../modules/plan"
 
-  fleet    = var.fleet
-  regions  = var.regions
+  fleet    = local.given.fleet
+  regions  = local.given.regions
   machines = merge([for region in module.region : region.machines]...)
 }
 
 module "operate" {
   source = "../../modules/operate"
 
-  fleet         = var.fleet
+  fleet         = local.given.fleet
   machines      = merge([for region in module.region : region.machines]...)
   ssh           = merge([for region in module.region : region.ssh]...)
-  derp_map      = var.derp_map
-  policy        = module.policy.policy
-  headscale     = var.headscale
+  derp_map      = local.given.derp_map
+  overrides     = module.inputs.overrides
+  policy        = var.policy
+  headscale     = local.given.headscale
   ssh_key_file  = var.ssh_key_file
-  plan          = { voters = module.plan.voters, digest = module.plan.digest }
+  plan          = { voters = module.plan.voters }
   mesh_key_file = local.mesh_key_file
   release       = module.release.release
   cli           = var.cli
@@ -79,6 +76,8 @@ module "operate" {
   watch         = var.watch
 
   overwrite_revocations = var.overwrite_revocations
+  take_over             = var.take_over
+  give_up               = var.give_up
   external_dns_records  = local.dns_records
 }
 

@@ -27,9 +27,3 @@ output "status_file" {
   description = "Path of the fleet's status file (JSON), in the checkout that applied the last change."
   value       = module.operate.status_file
 }
-
-output "drift" {
-  description = "Input of the module `drift`. It has no secret, and is marked sensitive only because it is long."
-  value       = module.operate.drift
-  sensitive   = true
-}

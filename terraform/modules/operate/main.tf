@@ -1,13 +1,56 @@
-# Forms the fleet, keeps it as declared, and waits until it is healthy. `machines.tf` does that over SSH, and `local.tf` for
-# processes on this machine.
+# Forms the fleet, and keeps it as declared. Each plan reads the servers, and shows the steps that its apply takes.
 
 locals {
-  is_local    = var.ssh == null
-  ssh         = local.is_local ? {} : var.ssh
   status_file = "${var.state_dir}/status.json"
 
-  # A machine that answers on one of these ports is not gone. The state omits the defaults.
-  ports = { for name, ssh in local.ssh : name => try(join(",", [for section in ["derp", "mesh"] : regex("[0-9]+$", jsondecode(ssh.node).config[section].listen)]), "443,7443") }
+  link_machine = try(var.headscale.ssh, null) == null ? null : {
+    name = "headscale"
+    ssh = merge(var.headscale.ssh, {
+      host_key = regex("(?:ssh|ecdsa|sk)-[^ \\s]+ +AAAA[A-Za-z0-9+/=]+", var.headscale.ssh.host_key)
+      key_file = var.ssh_key_file
+    })
+  }
+
+  nodes = { for name, place in merge(var.ssh, var.local) : name => {
+    machine  = try(jsondecode(place.machine), null)
+    node     = jsondecode(place.node)
+    ssh_keys = try(place.ssh_keys, null)
+    release  = try(var.overrides[name].release, null)
+    configs  = try(var.overrides[name].configs, [])
+  } }
+
+  # It is no secret, but a plan would print all of it.
+  declaration = sensitive(jsonencode({
+    name          = var.fleet.name
+    nodes         = values(local.nodes)
+    voters        = var.plan.voters
+    seeds         = values(var.machines)[*].internal
+    release       = var.release
+    mesh_key_file = var.mesh_key_file
+    policy        = var.policy == null ? null : pathexpand(var.policy)
+    derp_map      = local.derp_map
+    headscale = var.headscale == null ? null : {
+      url            = var.headscale.url
+      allow_http     = var.headscale.allow_http
+      machine        = local.link_machine
+      public_relays  = var.headscale.public_relays
+      link_arguments = var.headscale.link_arguments
+    }
+    cli         = var.cli.path
+    state_dir   = var.local == null ? null : var.state_dir
+    leash       = var.leash
+    status_file = local.status_file
+    wait        = var.wait
+    watch       = var.watch
+
+    overwrite_revocations = var.overwrite_revocations
+    take_over             = var.take_over
+    give_up               = var.give_up
+  }))
+
+  dns_records = flatten([
+    for record in values(var.external_dns_records) : [for value in record.values : "${record.name}. ${record.ttl} IN ${record.type} ${value}"]
+  ])
 
   # The nodes know regions by number.
   region_ids = { for machine in var.machines : machine.region => machine.derp_region_id... }
@@ -27,34 +70,47 @@ locals {
   })
 }
 
-# Lets a node leave before Terraform deletes its cloud machine or local process. It lives as long as the node's name, whatever becomes of its
-# machines, so it goes only when nobody follows, and before the firewalls do. `machine apply` itself removes the nodes of existing servers.
-resource "terraform_data" "place" {
-  for_each = { for name, machine in var.machines : name => machine if !try(local.ssh[name].is_existing, false) }
-  input = merge({
-    interpreter = concat([var.cli.path], local.is_local ? ["local", "leave", "--state-dir", var.state_dir, "--node"] : ["machine", "remove", "--machine"])
-    command     = local.is_local ? each.key : var.ssh[each.key].machine
-  }, lookup(local.ports, each.key, "443,7443") == "443,7443" ? {} : { ports = local.ports[each.key] })
+data "causeway_steps" "this" {
+  fleet      = local.declaration
+  depends_on = [terraform_data.place]
 
-  # Before 0.6.0, a node on an existing server had a place too. Its host key is a string, and it must stay.
-  provisioner "local-exec" {
-    when        = destroy
-    interpreter = can(trimspace(jsondecode(self.output.command).ssh.host_key)) ? ["printf", "This step of earlier releases does nothing now.%.0s\n"] : self.output.interpreter
-    command     = self.output.command
-    environment = { CAUSEWAY_NODE_PORTS = try(self.output.ports, "") }
+  # Terraform prints this after each read, and so before the apply waits for certificates.
+  name = length(local.dns_records) == 0 ? "" : "certificates need these DNS records: ${join(", ", local.dns_records)}"
+}
+
+resource "causeway_fleet" "this" {
+  fleet    = local.declaration
+  proposal = data.causeway_steps.this.json
+
+  # This is known even while a new cloud machine makes the steps unknown.
+  summary = {
+    name = var.fleet.name
+    nodes = { for name, machine in var.machines : name => {
+      region_id  = machine.derp_region_id
+      generation = try(local.nodes[name].node.generation, null)
+      voter      = machine.voter
+      server     = machine.internal
+    } }
+    mesh_key   = var.mesh_key_file == null ? null : try(substr(filesha256(var.mesh_key_file), 0, 8), null)
+    has_policy = var.policy != null || var.headscale != null
+  }
+
+  lifecycle {
+    postcondition {
+      # The loop keeps Terraform from printing the message twice.
+      condition     = alltrue([for fleet in [self] : fleet.failure == ""])
+      error_message = self.failure
+    }
   }
 }
 
-# Outputs appear only after a successful apply, which needs certificates, which need these records.
-resource "terraform_data" "external_dns" {
-  count            = length(var.external_dns_records) == 0 ? 0 : 1
-  triggers_replace = [var.external_dns_records]
+# In the state of each earlier release, one of these lives as long as the fleet.
+moved {
+  from = terraform_data.removal_check
+  to   = terraform_data.teardown
+}
 
-  provisioner "local-exec" {
-    interpreter = ["printf", "%s\\n"]
-    command = join("\n", flatten([
-      "Publish these DNS records now. Each node that was not adopted then orders its certificate, and this apply waits up to ${var.wait} for them:",
-      [for record in values(var.external_dns_records) : [for value in record.values : "${record.name}. ${record.ttl} IN ${record.type} ${value}"]],
-    ]))
-  }
+moved {
+  from = terraform_data.teardown[0]
+  to   = causeway_fleet.this
 }

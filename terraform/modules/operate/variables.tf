@@ -19,8 +19,8 @@ variable "machines" {
 }
 
 variable "plan" {
-  description = "Outputs of the `plan` module: the voters and the topology digest."
-  type        = object({ voters = list(string), digest = string })
+  description = "Outputs of the `plan` module: the voters."
+  type        = object({ voters = list(string) })
 
   validation {
     condition     = alltrue([for voter in var.plan.voters : contains(keys(var.machines), voter)])
@@ -76,8 +76,8 @@ variable "derp_map" {
 }
 
 variable "policy" {
-  description = "Output of the `policy` module. If null, the policy is not managed."
-  type        = object({ file = string, path = optional(string), digest = string })
+  description = "Path of the local fleet policy. If null, the policy is not managed."
+  type        = string
   default     = null
 }
 
@@ -126,9 +126,27 @@ variable "state_dir" {
 }
 
 variable "ssh" {
-  description = "SSH access and desired state of each machine, merged from the `ssh` outputs of the region modules. If null, the nodes are local."
+  description = "SSH access and desired state of each machine, merged from the `ssh` outputs of the region modules. Null for local nodes."
   type        = map(object({ machine = string, node = string, ssh_keys = optional(list(string)), is_existing = optional(bool, false) }))
   default     = null
+}
+
+variable "local" {
+  description = "Desired state of each local node, merged from the `local` outputs of `region/local`. Null for machines."
+  type        = map(object({ node = string }))
+  default     = null
+}
+
+variable "leash" {
+  description = "Path of a lock file: local nodes exit when no process holds an exclusive lock on it."
+  type        = string
+  default     = null
+}
+
+variable "overrides" {
+  description = "Output `overrides` of the `inputs` module: the `release` and further `configs` of single nodes, by node name."
+  type        = any
+  default     = {}
 }
 
 variable "mesh_key_file" {
@@ -144,7 +162,7 @@ variable "release" {
 }
 
 variable "external_dns_records" {
-  description = "DNS records that the operator must publish before the fleet can become healthy. They are printed before the wait."
+  description = "DNS records that the operator must publish before the fleet can become healthy. Terraform prints them before it waits."
   type        = map(object({ name = string, type = string, ttl = number, values = list(string) }))
   default     = {}
 }
@@ -167,7 +185,19 @@ variable "wait" {
 }
 
 variable "overwrite_revocations" {
-  description = "Whether an apply may undo a hand edit that has withdrawn access, such as a key removed with `causeway policy`. Set it for one apply, with `-var`."
+  description = "Whether an apply may undo a removal in the policy, such as a denied key, or a hand edit that has withdrawn access. Set it for one apply, with `-var`."
   type        = bool
   default     = false
+}
+
+variable "take_over" {
+  description = "Whether an apply may take the servers over from another Terraform state, as after losing the state. Set it for one apply, with `-var`."
+  type        = bool
+  default     = false
+}
+
+variable "give_up" {
+  description = "Nodes whose former servers are gone, so that an apply may forget them without uninstalling anything. Set it for one apply, with `-var`."
+  type        = list(string)
+  default     = []
 }

@@ -1,3 +1,9 @@
 terraform {
   required_version = ">= 1.11"
+
+  required_providers {
+    causeway = {
+      source = "causeway.invalid/causeway/causeway"
+    }
+  }
 }

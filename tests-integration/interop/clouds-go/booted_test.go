@@ -97,6 +97,7 @@ func newBooted(t *testing.T) *booted {
 	shell(t, "ip link add cloud address 02:00:00:00:00:fe type bridge; ip addr add "+gateway+"/24 dev cloud; ip link set cloud up")
 	w.publicKey = shell(t, `ssh-keygen -q -t ed25519 -N "" -f "$1"; cat "$1.pub"`, w.key)
 	w.vars["cli"] = object{"path": os.Getenv("CAUSEWAY_BIN_DIR") + "/causeway"}
+	w.env = append(w.env, "CAUSEWAY_CLI="+os.Getenv("CAUSEWAY_BIN_DIR")+"/causeway", standIn+"=")
 	return w
 }
 

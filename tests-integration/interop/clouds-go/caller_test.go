@@ -85,9 +85,17 @@ func TestEveryCloudFleetAcceptsCountAndDependsOn(t *testing.T) {
 	}
 }
 
-// The test that applies the page's example has no provider for the drift module.
-func TestTheDriftModuleOfThePageFitsItsExample(t *testing.T) {
-	t.Parallel()
-	local := strings.NewReplacer("git::https://git.example.com/causeway.git//terraform", "..", "?ref=REF", "")
-	validate(t, local.Replace(pageBlock(t, "# main.tf")+pageBlock(t, "# drift.tf")))
+// Terraform spreads this setting to all that the caller's resource depends on.
+func TestACallersCreateBeforeDestroyDeletesNoMachineWithoutADrain(t *testing.T) {
+	w := newWorkspace(t, "hetzner", object{"nbg": region(901, "nbg1", 2, 1)}, object{})
+	w.callAsModule("")
+	write(t, w.root+"/own.tf", "resource \"terraform_data\" \"own\" {\ninput = [module.relays.nodes, module.relays.derp_map_json]\nlifecycle { create_before_destroy = true }\n}\n")
+	w.apply()
+	before := w.servers()["relay-nbg-2"]["id"]
+
+	w.region("nbg")["births"] = object{"nbg-2": object{"generation": 2}}
+	code, said := w.run("apply", "-auto-approve", "-input=false")
+	if code == 0 || w.servers()["relay-nbg-2"]["id"] != before {
+		t.Errorf("the apply has ended with %d, after %v:\n%s", code, w.fleet.said, said)
+	}
 }

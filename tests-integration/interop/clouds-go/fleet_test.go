@@ -28,6 +28,15 @@ const standIn = "CAUSEWAY_STAND_IN"
 
 func TestMain(m *testing.M) {
 	if fleet := os.Getenv(standIn); fleet != "" && os.Args[1] != "" && !strings.HasPrefix(os.Args[1], "-test.") {
+		if slices.Contains(os.Args, "--help") {
+			return
+		}
+		if os.Args[1] == "terraform" {
+			if err := serveProvider(fleet); err != nil {
+				panic(err)
+			}
+			return
+		}
 		if os.Getenv("CAUSEWAY_TEARDOWN") == "1" {
 			os.Exit(0) // As `node leave` does.
 		}
@@ -138,7 +147,7 @@ func newWorkspace(t *testing.T, root string, regions, machines object) *workspac
 		"cli":            object{"path": program},
 	}
 	write(t, filepath.Join(w.root, "mesh.key"), meshKey)
-	w.env = append(os.Environ(), "HCLOUD_ENDPOINT="+api.URL, "HCLOUD_TOKEN="+token, standIn+"="+nodes.URL)
+	w.env = append(os.Environ(), "HCLOUD_ENDPOINT="+api.URL, "HCLOUD_TOKEN="+token, standIn+"="+nodes.URL, "CAUSEWAY_CLI="+program)
 	w.terraform("init", "-input=false")
 	return w
 }
@@ -185,7 +194,8 @@ func copyFolder(t *testing.T, from, to string) {
 		if err != nil {
 			return err
 		}
-		if entry.Name() == ".terraform" {
+		// The tests' mirror has our plugin.
+		if entry.Name() == ".terraform" || entry.Name() == "terraform.d" {
 			return fs.SkipDir
 		}
 		relative, _ := filepath.Rel(from, path)
@@ -252,7 +262,12 @@ func (w *workspace) apply() {
 func (w *workspace) guard() string {
 	w.t.Helper()
 	w.terraform("plan", "-input=false", "-out=plan")
-	return shell(w.t, `terraform -chdir="$1" show -json plan | "$CAUSEWAY_BIN_DIR/causeway" terraform guard --allow region - || [ $? = 6 ]`, w.root)
+	plan, err := w.command("show", "-json", "plan").Output()
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	write(w.t, w.root+"/plan.json", string(plan))
+	return shell(w.t, `"$CAUSEWAY_BIN_DIR/causeway" terraform guard --allow region "$1/plan.json" || [ $? = 6 ]`, w.root)
 }
 
 func (w *workspace) destroy() {

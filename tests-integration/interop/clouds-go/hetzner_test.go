@@ -286,7 +286,7 @@ func TestThePageLeadsToAFleetWithoutAHostedPackage(t *testing.T) {
 
 	said := w.terraform("apply", "-auto-approve", "-input=false", "-parallelism=30")
 	record := "ash-1.relay.example.net. 300 IN A " + ipv4(w.servers()["relay-ash-1"])
-	if at := strings.Index(said, record); at < 0 || at > strings.Index(said, "terraform_data.converge[0]: Creating") {
+	if at := strings.Index(said, record); at < 0 || at > strings.Index(said, "causeway_fleet.this: Creating") {
 		t.Errorf("%q was not printed before the wait:\n%s", record, said)
 	}
 	if nbg, ash := w.machineOf("nbg-1"), w.machineOf("ash-1"); nbg != "cx23 debian-13" || ash != "cpx11 debian-13" {

@@ -94,15 +94,11 @@ fn fields_of(module: &str, variable: &str) -> Vec<String> {
 fn terraform_modules_agree_on_the_types_they_share() {
     // HCL has no names for types, so each module writes them out.
     let fleet = fields_of("modules/topology", "fleet");
-    for module in ["modules/plan", "modules/region/local", "fleets/local"] {
+    for module in ["modules/plan", "modules/region/local"] {
         assert_eq!(fields_of(module, "fleet"), fleet, "{module}");
     }
     let region = fields_of("modules/topology", "regions");
     assert_eq!(fields_of("modules/plan", "regions"), region);
     assert_eq!(fields_of("modules/region/local", "region"), region);
     assert_eq!(fields_of("modules/operate", "machines"), fields_of("modules/plan", "machines"));
-    let headscale = fields_of("modules/operate", "headscale");
-    for module in ["fleets/aws", "fleets/digitalocean", "fleets/hetzner", "fleets/hetzner-aws", "fleets/ssh"] {
-        assert_eq!(fields_of(module, "headscale"), headscale, "{module}");
-    }
 }

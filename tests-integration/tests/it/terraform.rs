@@ -1,5 +1,6 @@
 //! `terraform apply` of `terraform/fleets/local`, for real: apply, an empty second plan, packets, destroy without a trace.
 
+mod accidents;
 mod converge;
 mod day_two;
 mod module;
@@ -329,9 +330,8 @@ async fn the_map_is_made_as_the_variable_says() -> anyhow::Result<()> {
 
     // What the fleet refuses, Terraform tells; the settings in force stay.
     let refused = with("{regions={nyc={mode=\"balanced\"}}}");
-    let output = workspace.command(&["apply", "-auto-approve", "-input=false", "-no-color"]).args(&refused).output()?;
-    let said = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    ensure!(!output.status.success() && said.contains("regions.902.balancer: is missing"), "{said}");
+    let said = workspace.apply(&refused.each_ref().map(String::as_str)).err().context("the apply has succeeded")?.to_string();
+    ensure!(said.replace('\n', " ").contains("regions.902.balancer: is missing"), "{said}");
     workspace.apply(&plain)?;
     wait_names(&["fra-1"]).await?;
     workspace.destroy(&["-var", regions])?;

@@ -180,19 +180,6 @@ pub(crate) enum LocalCommand {
         #[command(flatten)]
         how: ReleaseArgs,
     },
-    /// Restart one node with another release; `local rollout` runs this for each node.
-    #[command(hide = true)]
-    Upgrade {
-        /// The state directory.
-        #[command(flatten)]
-        state: StateDir,
-        /// Node name.
-        #[arg(long)]
-        node: String,
-        /// The release, as in `local rollout`.
-        #[arg(long, value_name = "JSON")]
-        release: String,
-    },
     /// Rotate the mesh key without disconnecting clients.
     MeshKey {
         /// The state directory.

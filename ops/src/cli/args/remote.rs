@@ -49,7 +49,7 @@ pub(crate) enum MachineCommand {
     /// Checks first that every server is either reachable or gone. Leaves the servers of other fleets alone. The nodes leave one at
     /// a time, unless CAUSEWAY_TEARDOWN=1 is set in the environment.
     Destroy(FleetArg),
-    /// Show what `machine apply` would repair.
+    /// Show the steps that `machine apply` would take.
     ///
     /// Changes nothing, and exits with 0 also if there is drift.
     Diff(FleetArg),
@@ -151,18 +151,6 @@ pub(crate) enum MachineCommand {
         machines: MachinesArg,
         #[command(flatten)]
         how: ReleaseArgs,
-    },
-    /// Install a release on one machine and restart its node; `machine rollout` runs this for each machine.
-    #[command(hide = true)]
-    Upgrade {
-        #[command(flatten)]
-        machines: MachinesArg,
-        /// The release, as in `machine rollout`.
-        #[arg(long, value_name = "JSON")]
-        release: String,
-        /// Node name.
-        #[arg(long)]
-        name: String,
     },
     /// Rotate the mesh key without disconnecting clients.
     MeshKey {

@@ -1,4 +1,4 @@
-//! `causeway terraform`: checks of Terraform plans.
+//! `causeway terraform`: the provider, and checks of plans.
 
 use std::path::PathBuf;
 
@@ -19,4 +19,16 @@ pub(crate) enum TerraformCommand {
         #[arg(long, value_enum, value_name = "REASON", value_delimiter = ',')]
         allow: Vec<Rule>,
     },
+    /// Let `terraform init` find the provider, in a root of your own.
+    ///
+    /// The provider is a script that runs the `causeway` on the PATH, so it never needs an upgrade. The Debian package installs it
+    /// for all users.
+    InstallProvider {
+        /// Directory that Terraform uses as a file system mirror [default: ~/.terraform.d/plugins].
+        #[arg(long, value_name = "DIR")]
+        dir: Option<PathBuf>,
+    },
+    /// Serve Terraform as its provider.
+    #[command(hide = true)]
+    Provider,
 }

@@ -1,4 +1,4 @@
-//! `causeway local`: manages background nodes on this machine, for Terraform's local target.
+//! `causeway local`: manages background nodes on this machine.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use crate::base::files::write_atomically;
 use crate::base::layout::FleetDir;
 use crate::base::output::{Output, Table, yes_no};
 use crate::cli::args::{LocalCommand, StatusArgs};
-use crate::client::connection::{Settings, Target};
+use crate::client::connection::Settings;
+use crate::install::apply::fleet::Fleet;
+use crate::install::apply::host::local::Local;
 use crate::install::local::background::{self, LocalNode};
 use crate::install::local::spec::NodeSpec;
-use crate::install::local::{node, prepare};
+use crate::install::local::{membership, prepare};
 use crate::install::machine::spec::parse;
-use crate::install::ready::NodeReady;
 use crate::observe::health::Summary;
-use crate::operate::leave::{self, GoArgs, Left};
-use crate::operate::{formation, members, mesh_key, rollout};
+use crate::operate::{formation, mesh_key};
 use crate::publish::settings::MapSettings;
 
 /// The polling interval of `local status --wait`.
@@ -52,7 +52,7 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
             Ok(output.one(&Named { node: &node }, || format!("{node} is stopped"))?)
         }
         LocalCommand::Leave { state, node, how } => {
-            let outcome = leave(&FleetDir::new(&state.state_dir)?, &node, &how, settings).await?;
+            let outcome = background::leave_fleet(&FleetDir::new(&state.state_dir)?, &node, &how, settings).await?;
             Ok(output.one(&Named { node: &node }, || format!("{node} {outcome}"))?)
         }
         LocalCommand::Teardown { state } => {
@@ -66,19 +66,17 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
         }
         LocalCommand::Rollout { state, how } => {
             let fleet = FleetDir::new(&state.state_dir)?;
-            let upgrade = ["local", "upgrade", "--state-dir", &fleet.path().to_string_lossy(), "--node"];
-            rollout::run_own(&background::asked(&fleet)?, &upgrade, &how, settings, output).await
-        }
-        LocalCommand::Upgrade { state, node, release } => {
-            background::upgrade(&FleetDir::new(&state.state_dir)?.node(&node)?, &parse("--release", &release)?).await?;
-            Ok(output.one(&Named { node: &node }, || format!("{node} is restarting"))?)
+            let release = parse("--release", &how.release)?;
+            Fleet::reach(&Local::all(&fleet)?).await?.roll_out(&release, how.rollout(), "--release", settings, output).await
         }
         LocalCommand::MeshKey { state, key } => {
-            let fleet = FleetDir::new(&state.state_dir)?;
-            tell_mesh_key(
-                background::change_mesh_key(&fleet, &mesh_key::read(&key.file).map_err(Failure::usage)?, key.wait).await?,
-                output,
-            )
+            let (dir, new) = (FleetDir::new(&state.state_dir)?, mesh_key::read(&key.file).map_err(Failure::usage)?);
+            let fleet = Fleet::reach(&Local::all(&dir)?).await?;
+            let changed = fleet.change_mesh_key(&new, key.wait).await?;
+            if let Some(node) = fleet.asked.first() {
+                membership::export_fleet_ca(&dir, node.socket.clone()).await?;
+            }
+            tell_mesh_key(changed, output)
         }
         LocalCommand::List { state } => {
             let fleet = FleetDir::new(&state.state_dir)?;
@@ -116,28 +114,6 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
             Ok(background::supervise(&FleetDir::new(&state.state_dir)?, &node, leash.as_deref()).await?)
         }
     }
-}
-
-/// Returns what has become of the node, as the end of a sentence.
-async fn leave(fleet: &FleetDir, name: &str, how: &GoArgs, settings: &Settings) -> Result<&'static str, Failure> {
-    let (dir, nodes) = (fleet.node(name)?, background::asked(fleet)?);
-    let is_teardown = fleet.teardown().exists() || leave::is_teardown();
-    let id = NodeReady::read(&dir.ready())?.and_then(|ready| ready.node_id.parse().ok());
-    if !is_teardown && node::running(&dir).is_some() && members::is_formed(&nodes).await {
-        if how.successor {
-            leave::check_successor_may_join(name, &Settings { target: Ok(Target::Socket(dir.socket())), ..settings.clone() })
-                .await?;
-        }
-        leave::go(name, dir.socket(), how, settings).await?;
-    }
-    background::stop(&dir).await?;
-    if is_teardown || how.successor {
-        return Ok("is stopped");
-    }
-    Ok(match leave::stopped::remove(name, id, &nodes, how.after).await? {
-        Left::NoFleet => "is stopped, and no running node is in a fleet",
-        _ => "is removed",
-    })
 }
 
 fn read_config(config: &str) -> Result<NodeSpec, Failure> {

@@ -143,7 +143,7 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         Command::Receive(args) => transfer::receive(args, &settings, output).await,
         Command::OperatorCa(command) => keys::operator_ca(command, output),
         Command::MeshKey(command) => keys::mesh_key(command, output),
-        Command::Terraform(command) => terraform::run(command, output),
+        Command::Terraform(command) => terraform::run(command, settings, output).await,
         Command::Import(command) => import::run(command, output),
         Command::Version => completion::version(output),
         Command::Completion { shell } => completion::print(shell, output),

@@ -118,8 +118,7 @@ fn names_of(missing: &[Missing]) -> Vec<String> {
     missing.iter().map(|missing| missing.node.clone()).collect()
 }
 
-/// Fails with exit code 4 if a node may still enforce an earlier revision. Terraform and the chart only warn: they check the nodes'
-/// health themselves, and a dead server must not stop them.
+/// Fails with exit code 4 if a node may still enforce an earlier revision. The chart only warns, because a dead node must not stop it.
 fn check_confirmed(revision: u64, missing: &[Missing], readmit: &Readmit) -> Result<(), Failure> {
     if missing.is_empty() {
         return Ok(());

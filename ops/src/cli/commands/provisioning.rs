@@ -38,6 +38,6 @@ pub(super) async fn apply_policy(
     settings: &Settings,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let readmit = if args.declared { Readmit::Declared } else { Readmit::named(&args.readmit)? };
+    let readmit = Readmit::named(&args.readmit)?;
     policy::apply(nodes, args, settings, async |voter| super::policy::submit(&args.file, &readmit, voter, output).await).await
 }

@@ -1,4 +1,6 @@
-//! `causeway terraform guard`: rejects a Terraform plan that would disrupt a running fleet.
+//! `causeway terraform`: the provider, and the guard, which rejects a plan that would disrupt a running fleet.
+
+use std::path::Path;
 
 use serde::Serialize;
 
@@ -6,7 +8,10 @@ use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::text;
 use crate::cli::args::TerraformCommand;
-use crate::install::guard::{Plan, Reason};
+use crate::client::connection::Settings;
+use crate::install::guard::{Plan, Reason, Rule};
+#[cfg(unix)]
+use crate::install::provider::{Causeway, installation, plugin};
 
 /// Exit code of a plan that is refused.
 const REFUSED: u8 = 6;
@@ -27,9 +32,28 @@ struct Verdict {
 ///
 /// # Errors
 /// [`Failure::Usage`] if the file is not a plan; exit code 6 if the plan is refused.
-pub(crate) fn run(command: TerraformCommand, output: &mut Output<'_>) -> Result<(), Failure> {
-    let TerraformCommand::Guard { file, allow } = command;
-    let read = text::read_file_or_stdin(&file, PLAN_LEN_MAX);
+pub(crate) async fn run(command: TerraformCommand, settings: Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    match command {
+        TerraformCommand::Guard { file, allow } => guard(&file, &allow, output),
+        #[cfg(unix)]
+        TerraformCommand::InstallProvider { dir } => {
+            let mirror = dir.or_else(|| Some(std::env::home_dir()?.join(".terraform.d/plugins")));
+            let dir = installation::install(
+                &mirror.ok_or_else(|| Failure::Usage("there is no home directory: give --dir".to_owned()))?,
+            )?;
+            Ok(output.one(&serde_json::json!({ "dir": dir }), || format!("the provider is in {}", dir.display()))?)
+        }
+        #[cfg(unix)]
+        TerraformCommand::Provider => {
+            plugin::serve(Causeway { settings, runtime: tokio::runtime::Handle::current() }, output).await
+        }
+        #[cfg(not(unix))]
+        _ => Err(Failure::Usage("the provider forwards Unix sockets over SSH: run it on Linux, macOS or WSL".to_owned())),
+    }
+}
+
+fn guard(file: &Path, allow: &[Rule], output: &mut Output<'_>) -> Result<(), Failure> {
+    let read = text::read_file_or_stdin(file, PLAN_LEN_MAX);
     let named = |why: &dyn std::fmt::Display| Failure::Usage(format!("{}: {why}", file.display()));
     let plan = Plan::read(&read.map_err(|error| named(&error))?).map_err(|error| named(&error))?;
     let (allowed, refused): (Vec<Reason>, Vec<Reason>) =

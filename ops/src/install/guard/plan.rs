@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::install::apply::step::Step;
+
 /// The resource types of cloud machines.
 const MACHINE_TYPES: [&str; 3] = ["aws_instance", "digitalocean_droplet", "hcloud_server"];
-/// The names of the `terraform_data` resources that represent machines in modules which use only the built-in provider.
-const MACHINE_NAMES: [&str; 2] = ["machine", "process"];
-/// The names of the `terraform_data` resources that make their node leave gracefully when they are destroyed.
-const HOOK_NAMES: [&str; 2] = ["machine", "member"];
+/// The type of the resource that stands for a node on an existing server or on this machine. The guard makes it up.
+const OWN_MACHINE: &str = "causeway_node";
 /// The part of a resource address with which a region module calls the module of one node.
 const NODE_CALL: &str = ".module.node[\"";
 
@@ -29,6 +29,8 @@ pub(crate) struct Plan {
     variables: BTreeMap<String, Variable>,
     #[serde(default)]
     configuration: Value,
+    #[serde(default)]
+    errored: bool,
     /// Only a plan has this field, which distinguishes it from Terraform's other JSON output.
     #[serde(rename = "planned_values")]
     _planned_values: Value,
@@ -73,6 +75,9 @@ pub(crate) enum NoPlan {
     /// The file is a Terraform state, from `terraform show -json` without a plan file.
     #[error("this is a Terraform state, not a plan: pass the plan file to `terraform show -json PLAN`")]
     State,
+    /// `terraform plan` has failed, so the plan is incomplete.
+    #[error("this plan has ended in an error: fix that, and plan again")]
+    Errored,
     /// The file is some other JSON.
     #[error("not a plan as printed by `terraform show -json PLAN`: {0}")]
     Other(serde_json::Error),
@@ -90,7 +95,10 @@ impl Plan {
             return Err(NoPlan::State);
         }
         let mut plan = Self::deserialize(value).map_err(NoPlan::Other)?;
-        plan.add_existing_servers();
+        if plan.errored {
+            return Err(NoPlan::Errored);
+        }
+        plan.add_own_machines();
         let regions = plan.variable("regions").as_object().map_or(0, serde_json::Map::len);
         if regions.max(plan.lost().len()) > NODES_MAX {
             let why = format!("it has too many regions, or removes too many nodes: the limit is {NODES_MAX}");
@@ -99,28 +107,35 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Adds a synthetic machine resource for each node on an existing (non-cloud) server. Since 0.6.0 such a node has no resource
-    /// of its own, and is listed only in the `converge` resource.
-    fn add_existing_servers(&mut self) {
-        let Some([before, after]) = self.converged().map(|fleets| fleets.map(|fleet| fleet["nodes"].clone())) else { return };
-        // Ignore the per-node resource of an earlier release: the plan destroys it, but the node itself stays.
-        let stays = |resource: &ResourceChange| resource.node().is_some_and(|node| !after[node]["server"].is_null());
-        self.resource_changes.retain(|resource| !(resource.is_machine() && stays(resource)));
-        for (node, was) in before.as_object().into_iter().flatten().filter(|(_, was)| !was["server"].is_null()) {
-            let actions: &[&str] = match &after[node] {
-                Value::Null => &["delete"],
-                is if is["generation"] != was["generation"] => &["delete", "create"],
-                _ => &[],
-            };
-            let actions = actions.iter().map(|action| (*action).to_owned()).collect();
-            self.resource_changes.push(ResourceChange {
-                address: node.clone(),
+    /// Adds a resource for each node that has no cloud machine, from the steps of the fleet.
+    fn add_own_machines(&mut self) {
+        let removed: BTreeSet<&str> = self.steps().filter_map(Step::removed_by).collect();
+        let listed = self.declared().into_iter().filter_map(|[before, _]| before["nodes"].as_object()).flatten();
+        let in_cloud: BTreeSet<&str> = self.machines().map(|(node, _)| node).collect();
+        let nodes: BTreeSet<&str> = listed.map(|(node, _)| &**node).chain(removed.iter().copied()).collect();
+        let machine = |node: &&str| {
+            let stays = self.declared().is_some_and(|[_, after]| !after["nodes"][node].is_null());
+            let actions = [("delete", removed.contains(node)), ("create", removed.contains(node) && stays)];
+            let actions = actions.iter().filter(|(_, applies)| *applies).map(|(action, _)| (*action).to_owned()).collect();
+            ResourceChange {
+                address: (*node).to_owned(),
                 module_address: format!("{NODE_CALL}{node}\"]"),
-                kind: "terraform_data".to_owned(),
-                name: "machine".to_owned(),
-                change: Change { actions, before: was.clone(), after: after[node].clone() },
-            });
-        }
+                kind: OWN_MACHINE.to_owned(),
+                name: String::new(),
+                change: Change { actions, before: Value::Bool(true), after: Value::Null },
+            }
+        };
+        let machines: Vec<ResourceChange> = nodes.difference(&in_cloud).map(machine).collect();
+        self.resource_changes.extend(machines);
+    }
+
+    pub(super) fn fleet(&self) -> Option<&Change> {
+        Some(&self.resource_changes.iter().find(|resource| resource.kind == "causeway_fleet")?.change)
+    }
+
+    /// The lines of the fleet's steps. There are none while a new cloud machine makes them unknown.
+    pub(super) fn steps(&self) -> impl Iterator<Item = &str> + Clone {
+        self.fleet().and_then(|fleet| fleet.after["steps"].as_array()).into_iter().flatten().filter_map(Value::as_str)
     }
 
     /// The machine of every node, whether it changes or not.
@@ -141,7 +156,7 @@ impl Plan {
 
     /// Whether a node leaves gracefully when its machine is destroyed, which includes waiting for the maintenance lease.
     pub(super) fn leaves(&self, node: &str) -> bool {
-        let is_hook = |resource: &ResourceChange| resource.kind == "terraform_data" && HOOK_NAMES.contains(&&*resource.name);
+        let is_hook = |resource: &ResourceChange| resource.kind == OWN_MACHINE || resource.name == "member";
         self.resource_changes
             .iter()
             .any(|resource| is_hook(resource) && resource.node() == Some(node) && resource.change.deletes())
@@ -150,7 +165,7 @@ impl Plan {
     /// The `-parallelism` that Terraform needs: one worker for each node that waits for the lease, plus the default of ten.
     #[must_use]
     pub(crate) fn parallelism(&self) -> usize {
-        self.lost().len() + 10
+        self.lost().values().filter(|machine| machine.kind != OWN_MACHINE).count() + 10
     }
 
     /// A variable of the root module, or null if it does not exist.
@@ -170,45 +185,27 @@ impl Plan {
         module
     }
 
-    /// The fleet's declaration in the `converge` resource, before and after the plan. `None` for a new fleet. Values that are not
-    /// known yet are null.
-    pub(super) fn converged(&self) -> Option<[&Value; 2]> {
-        let is_converge = |resource: &&ResourceChange| resource.kind == "terraform_data" && resource.name == "converge";
-        let change = &self.resource_changes.iter().find(is_converge)?.change;
-        (!change.before.is_null()).then(|| [&change.before["triggers_replace"], &change.after["triggers_replace"]])
+    /// The fleet's `summary` before and after the plan. `None` for a new fleet. Values that are not known yet are null.
+    pub(super) fn declared(&self) -> Option<[&Value; 2]> {
+        let fleet = self.fleet().filter(|fleet| !fleet.before["summary"].is_null())?;
+        Some([&fleet.before["summary"], &fleet.after["summary"]])
     }
 
-    /// The nodes for which a machine is created. `in_cloud_only` leaves out those that `causeway machine apply` installs.
-    pub(super) fn created(&self, in_cloud_only: bool) -> impl Iterator<Item = &str> {
-        let created = self.machines().filter(|(_, machine)| machine.change.creates());
-        created.filter(move |(_, machine)| !in_cloud_only || MACHINE_TYPES.contains(&&*machine.kind)).map(|(node, _)| node)
+    /// The nodes for which a cloud machine is created.
+    pub(super) fn created(&self) -> impl Iterator<Item = &str> {
+        self.machines().filter(|(_, machine)| machine.change.creates() && machine.kind != OWN_MACHINE).map(|(node, _)| node)
     }
 
     /// The current and the planned voters.
-    pub(super) fn voters(&self) -> BTreeSet<String> {
-        // The `operate` module replaces its `initialise` resource when the voters change. They are the only list in that
-        // resource.
-        let formed =
-            self.resource_changes.iter().filter(|resource| resource.kind == "terraform_data" && resource.name == "initialise");
-        let triggers = formed.filter_map(|resource| resource.change.before["triggers_replace"].as_array()).flatten();
-        let before = triggers.filter_map(Value::as_array).flatten().filter_map(Value::as_str).map(str::to_owned);
-        let converged = self.converged().into_iter().filter_map(|[before, _]| before["voters"].as_array()).flatten();
-        let before = before.chain(converged.filter_map(Value::as_str).map(str::to_owned));
-        let nodes = self.converged().into_iter().filter_map(|[before, _]| before["nodes"].as_object()).flatten();
-        let before = before.chain(nodes.filter(|(_, node)| node["voter"] == true).map(|(name, _)| name.clone()));
-        let regions = self.variable("regions").as_object().into_iter().flatten();
-        let wished = regions.flat_map(|(code, region)| {
-            // Cap the untrusted number at the maximum number of voters.
-            let voters = region["voters"].as_u64().unwrap_or_default().min(5);
-            (1..=voters).map(move |ordinal| format!("{code}-{ordinal}"))
-        });
-        before.chain(wished).collect()
+    pub(super) fn voters(&self) -> BTreeSet<&str> {
+        let nodes = self.declared().into_iter().flatten().filter_map(|fleet| fleet["nodes"].as_object()).flatten();
+        nodes.filter(|(_, node)| node["voter"] == true).map(|(name, _)| &**name).collect()
     }
 }
 
 impl ResourceChange {
     fn is_machine(&self) -> bool {
-        MACHINE_TYPES.contains(&&*self.kind) || (self.kind == "terraform_data" && MACHINE_NAMES.contains(&&*self.name))
+        MACHINE_TYPES.contains(&&*self.kind) || self.kind == OWN_MACHINE
     }
 
     /// The node to which this resource belongs.

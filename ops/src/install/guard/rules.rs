@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::Plan;
-use super::plan::ResourceChange;
+use super::plan::{Change, ResourceChange};
+use crate::install::apply::step::{FORM, Step};
 
 /// Public addresses that belong to a node's name and outlive its machines.
 const ADDRESS_TYPES: [&str; 6] = [
@@ -28,7 +29,7 @@ const DEPTH_MAX: usize = 16;
 
 pub(super) fn voters(plan: &Plan) -> Vec<String> {
     let voters = plan.voters();
-    let lost: Vec<&str> = plan.lost().into_keys().filter(|node| voters.contains(*node) && !plan.leaves(node)).collect();
+    let lost: Vec<&str> = plan.lost().into_keys().filter(|node| voters.contains(node) && !plan.leaves(node)).collect();
     let bearable = voters.len().saturating_sub(1) / 2;
     if lost.len() <= bearable {
         return Vec::new();
@@ -43,15 +44,7 @@ pub(super) fn voters(plan: &Plan) -> Vec<String> {
 }
 
 pub(super) fn region_ids(plan: &Plan) -> Vec<String> {
-    let mut is = numbers_served(plan);
-    let regions = plan.variable("regions").as_object().into_iter().flatten();
-    let mut wished: BTreeMap<String, u64> =
-        regions.filter_map(|(code, region)| Some((code.clone(), region["derp_region_id"].as_u64()?))).collect();
-    // Also read the `converge` resource, because a custom root module may lack the `regions` variable and the DERP map output.
-    if let Some([before, after]) = plan.converged() {
-        is.extend(numbers_declared(before));
-        wished.extend(numbers_declared(after));
-    }
+    let Some([is, wished]) = plan.declared().map(|fleets| fleets.map(region_ids_in)) else { return Vec::new() };
     let changed = wished.iter().filter_map(|(code, wished)| {
         let before = is.get(code).filter(|before| *before != wished)?;
         Some(format!(
@@ -65,23 +58,22 @@ pub(super) fn region_ids(plan: &Plan) -> Vec<String> {
     changed.chain(moved).collect()
 }
 
-fn numbers_declared(fleet: &Value) -> impl Iterator<Item = (String, u64)> {
-    fleet["nodes"].as_object().into_iter().flatten().filter_map(|(name, node)| {
-        // The modules of release 0.5.0 store the whole configuration instead of `region.id`, so accept both.
-        let id = node["region.id"].as_u64().or_else(|| node["config"]["region"]["id"].as_u64())?;
-        Some((name.rsplit_once('-')?.0.to_owned(), id))
-    })
+fn region_ids_in(fleet: &Value) -> BTreeMap<&str, u64> {
+    let nodes = fleet["nodes"].as_object().into_iter().flatten();
+    nodes.filter_map(|(name, node)| Some((name.rsplit_once('-')?.0, node["region_id"].as_u64()?))).collect()
 }
 
-/// The region IDs in the DERP map that the root module output before this plan.
-fn numbers_served(plan: &Plan) -> BTreeMap<String, u64> {
-    let maps = plan.output_changes.values().filter_map(|output| match &output.before {
-        Value::String(text) if text.contains("\"Regions\"") => serde_json::from_str(text).ok(),
-        Value::Object(_) => Some(output.before.clone()),
-        _ => None,
-    });
-    let regions = maps.flat_map(|map: Value| map["Regions"].as_object().cloned().unwrap_or_default());
-    regions.filter_map(|(_, region)| Some((region["RegionCode"].as_str()?.to_owned(), region["RegionID"].as_u64()?))).collect()
+pub(super) fn unlink(plan: &Plan) -> Vec<String> {
+    Vec::from_iter(
+        Step::unlink(plan.steps())
+            .then(|| "Headscale would be unlinked, so its clients would lose the fleet's relays".to_owned()),
+    )
+}
+
+pub(super) fn fleet(plan: &Plan) -> Vec<String> {
+    let has_run = |fleet: &Change| fleet.before["releases"].as_object().is_some_and(|nodes| !nodes.is_empty());
+    let ends = |fleet: &&Change| fleet.deletes() || (has_run(fleet) && plan.steps().any(|step| step.starts_with(FORM)));
+    Vec::from_iter(plan.fleet().filter(ends).map(|_| "the whole fleet would be removed".to_owned()))
 }
 
 pub(super) fn addresses(plan: &Plan) -> Vec<String> {
@@ -187,10 +179,8 @@ pub(super) fn regions(plan: &Plan) -> Vec<String> {
 /// Refuses a new machine during a mesh key rotation. It would have only the new key, which the fleet gets after all
 /// machines exist.
 pub(super) fn mesh_key(plan: &Plan) -> Vec<String> {
-    let is_key = |resource: &&ResourceChange| resource.kind == "terraform_data" && resource.name == "mesh_key";
-    let changes = plan.resource_changes.iter().filter(is_key).any(|key| key.change.deletes() && key.change.creates());
-    let changes_on_machines = plan.converged().is_some_and(|[before, after]| is_other(&before["mesh_key"], &after["mesh_key"]));
-    let new = plan.created(!changes).filter(|_| changes || changes_on_machines);
+    let changes = plan.declared().is_some_and(|[before, after]| is_other(&before["mesh_key"], &after["mesh_key"]));
+    let new = plan.created().filter(|_| changes);
     new.map(|node| format!("{node} would be created during a mesh key rotation and could not join: rotate the key separately"))
         .collect()
 }
@@ -198,14 +188,8 @@ pub(super) fn mesh_key(plan: &Plan) -> Vec<String> {
 /// Refuses a new machine in the plan that adds the fleet's first policy. The machine would refuse clients until the policy is
 /// applied, which happens only once all machines exist.
 pub(super) fn first_policy(plan: &Plan) -> Vec<String> {
-    let is_policy = |resource: &&ResourceChange| resource.kind == "terraform_data" && resource.name == "first_policy";
-    let is_added = plan.resource_changes.iter().filter(is_policy).any(|policy| policy.change.creates());
-    let is_running =
-        plan.resource_changes.iter().any(|resource| resource.name == "initialise" && !resource.change.before.is_null());
-    let is_first = is_added && is_running;
-    let has_policy = |fleet: &Value| !fleet["policy"].is_null() || !fleet["headscale"].is_null();
-    let is_first_on_machines = plan.converged().is_some_and(|[before, after]| !has_policy(before) && has_policy(after));
-    let new = plan.created(!is_first).filter(|_| is_first || is_first_on_machines);
+    let is_first = plan.declared().is_some_and(|[before, after]| before["has_policy"] == false && after["has_policy"] == true);
+    let new = plan.created().filter(|_| is_first);
     new.map(|node| format!("{node} would refuse its clients until the fleet has its first policy: add the policy separately"))
         .collect()
 }

@@ -1,22 +1,28 @@
-//! Tests with real Terraform plans for `terraform/fleets/local`, reduced to the fields that the guard reads, and with variants
-//! that only cloud providers produce.
+//! Plans as Terraform prints them, reduced to the fields that the guard reads.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
 
-const NOTHING: &str = include_str!("plans/nothing.json");
-/// Raises the generation of fra-1.
-const ONE: &str = include_str!("plans/one.json");
-/// Raises the generations of fra-1 and nyc-1, two of three voters.
-const TWO: &str = include_str!("plans/two.json");
-/// Gives region nyc another number.
-const RENUMBERED: &str = include_str!("plans/renumbered.json");
-/// Removes nyc-2.
-const SMALLER: &str = include_str!("plans/smaller.json");
-/// Renames region fra to ams, and keeps its number.
-const MOVED: &str = include_str!("plans/moved.json");
+/// A `summary` with these nodes, each with its region's ID and whether it votes.
+fn summary(nodes: &[(&str, u64, bool)]) -> Value {
+    let nodes: Value = nodes.iter().map(|(name, id, voter)| (*name, json!({ "region_id": id, "voter": voter }))).collect();
+    json!({ "nodes": nodes, "mesh_key": "a", "has_policy": false })
+}
+
+fn fleet(before: &Value, after: &Value, steps: &[&str]) -> Value {
+    let change = json!({ "actions": ["update"], "before": { "summary": before }, "after": { "summary": after, "steps": steps } });
+    json!({ "address": "causeway_fleet.this", "type": "causeway_fleet", "name": "this", "change": change })
+}
+
+fn on_servers(before: &Value, after: &Value, steps: &[&str]) -> String {
+    json!({ "planned_values": {}, "resource_changes": [fleet(before, after, steps)] }).to_string()
+}
+
+fn four_nodes() -> Value {
+    summary(&[("fra-1", 901, true), ("fra-2", 901, false), ("nyc-1", 902, true), ("nyc-2", 902, true)])
+}
 
 fn judged(plan: &str) -> Vec<(Rule, String)> {
     let reasons = Plan::read(plan).expect("a plan").reasons();
@@ -40,7 +46,8 @@ fn cloud(join: &str, replaced: &[&str], hooks: bool, more: &[Value]) -> String {
     let nodes = ["fra-1", "fra-2", "nyc-1", "nyc-2"];
     let machines = nodes.iter().map(|node| change(node, "hcloud_server", "this", replaced.contains(node)));
     let members = nodes.iter().map(|node| change(node, "terraform_data", "member", hooks && replaced.contains(node)));
-    let changes: Vec<Value> = machines.chain(members).chain(more.iter().cloned()).collect();
+    let changes: Vec<Value> =
+        machines.chain(members).chain(more.iter().cloned()).chain([fleet(&four_nodes(), &four_nodes(), &[])]).collect();
     let node = json!({ "resources": [{ "type": "hcloud_server", "name": "this", "expressions": {
         "user_data": { "references": ["module.boot.user_data", "module.boot"] }, "ssh_keys": { "references": ["var.shared.key", "var.shared"] } } }] });
     let region = json!({
@@ -58,8 +65,10 @@ fn cloud(join: &str, replaced: &[&str], hooks: bool, more: &[Value]) -> String {
 
 #[test]
 fn one_change_after_the_other_is_acceptable() {
-    for plan in [NOTHING, ONE, SMALLER] {
-        assert_eq!(judged(plan), []);
+    for steps in
+        [&[][..], &["drain and uninstall fra-1 on a", "install fra-1 on b"], &["restart nyc-1 for a", "restart nyc-2 for a"]]
+    {
+        assert_eq!(judged(&on_servers(&four_nodes(), &four_nodes(), steps)), []);
     }
     let rolled = cloud("fleet", &["fra-1", "nyc-1"], true, &[]);
     assert_eq!(judged(&rolled), [], "they leave one by one");
@@ -67,25 +76,23 @@ fn one_change_after_the_other_is_acceptable() {
 
 #[test]
 fn a_majority_of_the_voters_does_not_go_at_once() {
-    let reasons = judged(TWO);
-    let [(Rule::Voters, voters), (Rule::Rolling, rolling)] = reasons.as_slice() else { panic!("{reasons:?}") };
+    let reasons = judged(&cloud("fleet", &["fra-1", "nyc-1"], false, &[]));
+    let [(Rule::Voters, text)] = reasons.as_slice() else { panic!("{reasons:?}") };
     assert!(
-        voters.starts_with("2 of the 3 voters would be removed at once (fra-1, nyc-1)") && voters.contains("can lose 1"),
-        "{voters}"
+        text.starts_with("2 of the 3 voters would be removed at once (fra-1, nyc-1)") && text.contains("can lose 1"),
+        "{text}"
     );
-    assert!(rolling.starts_with("fra-1, nyc-1 would be replaced together"), "{rolling}");
-    assert_eq!(rules(&cloud("fleet", &["fra-1", "nyc-1"], false, &[])), [Rule::Voters], "no hook");
 }
 
 #[test]
 fn a_region_keeps_its_number_for_ever() {
-    let renumbered = judged(RENUMBERED);
-    let id = renumbered.iter().find(|(rule, _)| *rule == Rule::RegionId).expect("refused");
-    assert!(id.1.starts_with("the id of region nyc would change from 902 to 904"), "{}", id.1);
-    assert!(renumbered.iter().any(|(rule, text)| *rule == Rule::Region && text.contains("2 of the 2 machines in region nyc")));
-    let moved = judged(MOVED);
-    let id = moved.iter().find(|(rule, _)| *rule == Rule::RegionId).expect("refused");
-    assert!(id.1.starts_with("id 901 belongs to region fra and would be reused for ams"), "{}", id.1);
+    let before = summary(&[("fra-1", 901, true)]);
+    for (node, id, reason) in
+        [("fra-1", 904, "the id of region fra would change from 901 to 904"), ("ams-1", 901, "id 901 belongs to region fra")]
+    {
+        let reasons = judged(&on_servers(&before, &summary(&[(node, id, true)]), &[]));
+        assert!(matches!(&reasons[..], [(Rule::RegionId, text)] if text.starts_with(reason)), "{reasons:?}");
+    }
 }
 
 #[test]
@@ -111,63 +118,32 @@ fn a_new_region_or_mesh_key_comes_in_an_apply_of_its_own() {
     };
     let with_region = |replaced| with("module.region[\"sin\"]", "hcloud_ssh_key", "this", json!(["create"]), replaced);
     assert_eq!((with_region(&["fra-1"]), with_region(&["fra-1", "nyc-2"])), (vec![], vec![Rule::Rolling]));
-    let with_key = |replaced| with("module.operate", "terraform_data", "mesh_key", json!(["delete", "create"]), replaced);
-    assert_eq!((with_key(&[]), with_key(&["fra-1"])), (vec![], vec![Rule::Rolling]));
+    for (name, value) in [("mesh_key", json!("b")), ("has_policy", json!(true))] {
+        let mut after = four_nodes();
+        after[name] = value;
+        let with_change = |replaced| rules(&cloud("fleet", replaced, true, &[fleet(&four_nodes(), &after, &[])]));
+        assert_eq!((with_change(&[]), with_change(&["fra-1"])), (vec![], vec![Rule::Rolling]), "{name}");
+    }
 }
 
 #[test]
-fn a_fleet_of_machines_is_judged_by_what_it_converges_to() {
-    let fleet = |id: u64, key: &str, policy: Value| {
-        let nodes = json!({ "ams-1": { "config": { "region": { "code": "ams", "id": id } } } });
-        json!({ "triggers_replace": { "nodes": nodes, "mesh_key": key, "policy": policy } })
-    };
-    let with = |after: Value| {
-        let change = json!({ "actions": ["delete", "create"], "before": fleet(950, "a", Value::Null), "after": after });
-        rules(&cloud(
-            "fleet",
-            &["fra-1"],
-            true,
-            &[json!({ "address": "c", "type": "terraform_data", "name": "converge", "change": change })],
-        ))
-    };
-    assert_eq!(with(fleet(950, "a", Value::Null)), []);
-    assert_eq!(with(fleet(951, "a", Value::Null)), [Rule::RegionId]);
-    assert_eq!(with(fleet(950, "b", Value::Null)), [Rule::Rolling]);
-    assert_eq!(with(fleet(950, "a", json!("digest"))), [Rule::Rolling]);
+fn nodes_on_servers_are_judged_by_the_steps_alone() {
+    let one = summary(&[("fra-1", 901, true)]);
+    for (steps, expected) in [
+        (&["drain and uninstall sin-1 on a"][..], &[Rule::Region][..]),
+        (&["give up sin-1 on a, where nothing is uninstalled"], &[Rule::Region]),
+        (&["install fra-1 on b", "drain and uninstall fra-1 on a"], &[Rule::Region]),
+        (&["unlink Headscale on a, which restarts it"], &[Rule::Unlink]),
+        (&["link Headscale on b, which restarts it", "unlink Headscale on a, which restarts it"], &[]),
+    ] {
+        assert_eq!(rules(&on_servers(&one, &one, steps)), expected, "{steps:?}");
+    }
 }
 
 #[test]
-fn nodes_on_existing_servers_are_judged_without_a_resource_of_their_own() {
-    let node = |id: u64, generation: u64| json!({ "server": "root@192.0.2.1:22", "region.id": id, "generation": generation });
-    let with = |before: Value, after: Value, more: &[Value]| {
-        let [before, after] = [before, after].map(|nodes| json!({ "triggers_replace": { "nodes": nodes } }));
-        let change = json!({ "actions": ["delete", "create"], "before": before, "after": after });
-        let converge = json!({ "address": "c", "type": "terraform_data", "name": "converge", "change": change });
-        rules(&json!({ "planned_values": {}, "resource_changes": ([&[converge], more].concat()) }).to_string())
-    };
-    let both = json!({ "fra-1": node(901, 1), "fra-2": node(901, 1) });
-    assert_eq!(with(both.clone(), json!({ "fra-1": node(901, 1) }), &[]), []);
-    assert_eq!(with(both.clone(), json!({ "fra-1": node(901, 2) }), &[]), [Rule::Region]);
-    assert_eq!(with(both.clone(), json!({ "fra-1": node(902, 1) }), &[]), [Rule::RegionId]);
-
-    let stand_in = json!({
-        "address": "m", "module_address": "module.region[\"fra\"].module.node[\"fra-1\"]", "type": "terraform_data", "name": "machine",
-        "change": { "actions": ["delete"], "before": {} }
-    });
-    assert_eq!(with(json!({ "fra-1": { "config": {} } }), both, &[stand_in]), [], "the upgrade from 0.5.0");
-}
-
-#[test]
-fn a_running_fleet_gets_its_first_policy_in_an_apply_of_its_own() {
-    let step = |name: &str, change: Value| json!({ "address": name, "type": "terraform_data", "name": name, "change": change });
-    let steps = [step("first_policy", json!({ "actions": ["create"] })), step("initialise", json!({ "before": {} }))];
-    assert_eq!(rules(&cloud("fleet", &[], true, &steps)), []);
-    assert_eq!(rules(&cloud("fleet", &["fra-1"], true, &steps)), [Rule::Rolling]);
-}
-
-#[test]
-fn each_node_that_waits_needs_a_worker() {
-    assert_eq!([NOTHING, TWO].map(|plan| Plan::read(plan).expect("a plan").parallelism()), [10, 12]);
+fn each_machine_that_waits_needs_a_worker() {
+    let plans = [&[][..], &["fra-1", "nyc-1"]].map(|replaced| cloud("fleet", replaced, true, &[]));
+    assert_eq!(plans.map(|plan| Plan::read(&plan).expect("a plan").parallelism()), [10, 12]);
 }
 
 #[test]
@@ -187,6 +163,7 @@ fn what_is_no_plan_is_named() {
     let why = |text: &str| Plan::read(text).expect_err("no plan").to_string();
     assert!(why("").starts_with("invalid JSON") && why("{}\n{}").contains("terraform show -json PLAN"));
     assert!(why(r#"{"format_version":"1.0","values":{}}"#).contains("state, not a plan"));
+    assert!(why(r#"{"planned_values":{},"errored":true}"#).contains("ended in an error"));
     assert!(why("[1]").starts_with("not a plan") && why("{}").contains("planned_values"), "{}", why("{}"));
     assert!(why(r#"{"planned_values":{},"resource_changes":[{"address":7}]}"#).starts_with("not a plan"));
 }
@@ -254,7 +231,7 @@ proptest! {
             drop(plan.reasons());
         }
         // A real plan with something else in one place.
-        let mut real: Value = serde_json::from_str(TWO).expect("JSON");
+        let mut real: Value = serde_json::from_str(&cloud("fleet", &["fra-1", "nyc-1"], true, &[])).expect("JSON");
         for change in changes {
             let resources = real["resource_changes"].as_array_mut().expect("a list");
             let resource = place.index(resources.len());

@@ -1,4 +1,4 @@
-//! `causeway local`, Terraform's local target: runs nodes in the background, each under a supervisor that restarts it.
+//! `causeway local` and Terraform's local target: runs nodes in the background, each under a supervisor that restarts it.
 //!
 //! Two locks make every command safe to interrupt and rerun. A supervisor holds its node's `supervisor.lock`, and the node exits
 //! when that lock is released, so a node never outlives its supervisor.
@@ -7,26 +7,23 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context;
-use causeway_proto::key::MeshKey;
-use causeway_secret_file::{atomic_file, input};
+use causeway_secret_file::input;
 use futures::future::try_join_all;
 use serde::Serialize;
-use tokio::time::Instant;
 
 use super::spec::NodeSpec;
 use super::{membership, node, prepare};
 use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_dir, remove_file, write_atomically};
 use crate::base::layout::{FleetDir, NodeDir};
-use crate::client::connection::Asked;
+use crate::client::connection::{Asked, Settings, Target};
 use crate::install::host::process::STOP_GRACE;
 use crate::install::host::{self, Host, Runner, StartError, leash};
 use crate::install::ready::{FleetNode, NodeReady, VERSION};
 use crate::observe::health::{State, Summary};
 use crate::operate::formation::Init;
+use crate::operate::leave::{self, GoArgs, Left};
 use crate::operate::members::{self, Members};
-use crate::operate::mesh_key;
 use crate::operate::release::Release;
 use crate::operate::roster::Store;
 
@@ -113,28 +110,6 @@ pub(crate) async fn upgrade(dir: &NodeDir, release: &Release) -> anyhow::Result<
     Ok(())
 }
 
-/// Rotates the mesh key of all nodes: first adds `key` as the next key, then makes it the current one. Returns whether the
-/// key changed.
-///
-/// # Errors
-/// If the rotation has not finished within `wait`. The error names the obstacle.
-pub(crate) async fn change_mesh_key(fleet: &FleetDir, key: &MeshKey, wait: Duration) -> anyhow::Result<bool> {
-    let (nodes, deadline) = (fleet.nodes()?, Instant::now() + wait);
-    let changes = mesh_key::read(&fleet.mesh_key())? != *key;
-    if changes {
-        write_atomically(&fleet.next_mesh_key(), &format!("{}\n", key.expose_hex()), 0o600)?;
-        try_join_all(nodes.iter().map(reload)).await?;
-        mesh_key::wait_next_in_use(asked(fleet)?.iter().collect(), deadline).await?;
-        atomic_file::rename(&fleet.next_mesh_key(), &fleet.mesh_key()).with_context(|| fleet.mesh_key().display().to_string())?;
-    }
-    // Always reload, because an earlier attempt may have been killed at this point.
-    try_join_all(nodes.iter().map(reload)).await?;
-    if let Some(node) = nodes.first() {
-        membership::export_fleet_ca(fleet, node.socket()).await?;
-    }
-    Ok(changes)
-}
-
 /// Starts a node under a supervisor and waits until it serves; first stops what an earlier attempt left.
 ///
 /// # Errors
@@ -191,7 +166,7 @@ async fn attempt_start(
 }
 
 /// A restarted node keeps its previous ports, unless the new specification sets them.
-fn keep_ports(spec: &mut NodeSpec, before: &NodeSpec) {
+pub(crate) fn keep_ports(spec: &mut NodeSpec, before: &NodeSpec) {
     spec.doors.clone_from(&before.doors);
     if spec.bind != before.bind {
         return;
@@ -241,7 +216,7 @@ pub(crate) async fn describe_region(fleet: &FleetDir, spec: &NodeSpec) -> anyhow
 }
 
 /// Reloads a node's configuration, if it is running.
-async fn reload(dir: &NodeDir) -> anyhow::Result<()> {
+pub(crate) async fn reload(dir: &NodeDir) -> anyhow::Result<()> {
     if node::running(dir).is_none() {
         return Ok(());
     }
@@ -271,6 +246,33 @@ pub(crate) async fn leave(fleet: &FleetDir, name: &str, remove: bool) -> anyhow:
         return Ok(());
     }
     prepare::remove_node(fleet, &dir)
+}
+
+/// Makes a node leave its fleet, and stops it. Returns what has become of the node, as the end of a sentence.
+pub(crate) async fn leave_fleet(
+    fleet: &FleetDir,
+    name: &str,
+    how: &GoArgs,
+    settings: &Settings,
+) -> Result<&'static str, Failure> {
+    let (dir, nodes) = (fleet.node(name)?, asked(fleet)?);
+    let is_teardown = fleet.teardown().exists() || leave::is_teardown();
+    let id = NodeReady::read(&dir.ready())?.and_then(|ready| ready.node_id.parse().ok());
+    if !is_teardown && node::running(&dir).is_some() && members::is_formed(&nodes).await {
+        if how.successor {
+            leave::check_successor_may_join(name, &Settings { target: Ok(Target::Socket(dir.socket())), ..settings.clone() })
+                .await?;
+        }
+        leave::go(name, dir.socket(), how, settings).await?;
+    }
+    stop(&dir).await?;
+    if is_teardown || how.successor {
+        return Ok("is stopped");
+    }
+    Ok(match leave::stopped::remove(name, id, &nodes, how.after).await? {
+        Left::NoFleet => "is stopped, and no running node is in a fleet",
+        _ => "is removed",
+    })
 }
 
 /// Stops all nodes and deletes all files of the fleet.

@@ -92,7 +92,7 @@ fn spec_json(spec: &NodeSpec) -> anyhow::Result<String> {
 /// If a file cannot be read or written. The error names it.
 pub(crate) fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()> {
     let mut spec = read_spec(node)?;
-    (spec.region.name, spec.region.latitude, spec.region.longitude) = (region.name.clone(), region.latitude, region.longitude);
+    spec.region.describe_as(region);
     let path = node.config();
     let text = input::read_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     let mut config: Config = text.parse().with_context(|| path.display().to_string())?;
@@ -125,6 +125,13 @@ pub(crate) fn pin(fleet: &FleetDir, node: &NodeDir, ready: &NodeReady) -> anyhow
         write_atomically(&node.spec(), &spec_json(&spec)?, 0o600)?;
     }
     publish_seeds(fleet, &FileLock::wait(&fleet.lock())?)
+}
+
+/// Whether [`pin`] has followed the node's first start. Until then, its peers cannot find it.
+pub(crate) fn is_pinned(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<bool> {
+    let spec = read_spec(node)?;
+    let seeds: Vec<std::net::SocketAddr> = serde_json::from_str(&input::read_string(fleet.seeds())?)?;
+    Ok(seeds.contains(&(spec.bind, spec.ports.mesh).into()))
 }
 
 /// Removes a stopped node's directory, and the fleet's own files with the last node.

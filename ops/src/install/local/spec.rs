@@ -31,6 +31,11 @@ pub(crate) struct RegionSpec {
 }
 
 impl RegionSpec {
+    /// Takes the fields of `other` that a running node can change.
+    pub(crate) fn describe_as(&mut self, other: &Self) {
+        (self.name, self.latitude, self.longitude) = (other.name.clone(), other.latitude, other.longitude);
+    }
+
     pub(super) fn to_region(&self) -> Region {
         let Self { id, code, name, latitude, longitude } = self.clone();
         Region { id, code, name, latitude, longitude }

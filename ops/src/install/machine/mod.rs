@@ -1,7 +1,5 @@
 //! Nodes on machines that are reached by SSH: `causeway machine`, which Terraform calls. Only `here` runs on the machine itself.
 
-pub(crate) mod apply;
-pub(crate) mod fleet;
 #[cfg(target_os = "linux")]
 pub(crate) mod here;
 pub(crate) mod remote;

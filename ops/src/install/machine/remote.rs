@@ -25,12 +25,12 @@ const ATTEMPT_GRACE: Duration = Duration::from_secs(30);
 const NONCE_VARIABLE: &str = "CAUSEWAY_NONCE";
 
 /// The contents of the file `birth`, which identifies the node that Terraform has installed on a machine.
-pub(super) fn birth(name: &str, generation: u64) -> String {
+pub(in crate::install) fn birth(name: &str, generation: u64) -> String {
     format!("{name} {generation}\n")
 }
 
 /// The node's name in the text of the file `birth`.
-pub(super) fn birth_owner(birth: &str) -> Option<&str> {
+pub(in crate::install) fn birth_owner(birth: &str) -> Option<&str> {
     birth.split_whitespace().next()
 }
 

@@ -19,11 +19,9 @@ use crate::operate::members::SILENCE_WAIT;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a server that is to be removed may be silent before it counts as gone.
-pub(super) const GONE_AFTER: Duration = Duration::from_secs(30);
 /// The environment variable that lists, separated by commas, the machines that the operator knows to be gone. It is not a flag,
 /// because a Terraform destroy provisioner cannot be given new arguments.
-const GONE_VARIABLE: &str = "CAUSEWAY_GONE";
+pub(in crate::install) const GONE_VARIABLE: &str = "CAUSEWAY_GONE";
 /// The environment variable that lists the node's DERP and mesh ports, separated by commas. Defaults to [`DEFAULT_PORTS`].
 const PORTS_VARIABLE: &str = "CAUSEWAY_NODE_PORTS";
 const DEFAULT_PORTS: &str = "443,7443";
@@ -43,17 +41,9 @@ pub(crate) fn ports_of_environment() -> Vec<u16> {
 
 /// Makes the node leave its fleet, and uninstalls it. Skips a machine that is gone, meaning that it answers neither SSH nor on
 /// the node's `ports`.
-pub(crate) async fn remove(
-    machine: &Machine,
-    ports: &[u16],
-    GoArgs { successor, wait, after }: GoArgs,
-) -> Result<Removal, Failure> {
-    let name = &machine.name;
+pub(crate) async fn remove(machine: &Machine, ports: &[u16], how: GoArgs) -> Result<Removal, Failure> {
     let teardown = leave::is_teardown();
     let is_declared_gone = is_declared_gone(machine);
-    let (wait, patience) = (format!("{}ms", wait.as_millis()), format!("{}ms", after.as_millis()));
-    let mut leave = vec!["machine", "here", "leave", name, "--wait", &wait, "--after", &patience];
-    leave.extend(successor.then_some("--successor"));
     let mut failing_since = None;
     poll(RETRY_PAUSE, async || {
         let attempt = async {
@@ -62,18 +52,7 @@ pub(crate) async fn remove(
                 Err(unproven) if teardown || is_declared_gone => return Err(Failure::Unreachable(unproven.to_string())),
                 ssh => ssh?,
             };
-            let born = ssh.read(BIRTH).await?;
-            let is_foreign = match birth_owner(&born) {
-                Some(owner) => owner != name,
-                None => !ssh.read(CONFIG).await?.is_empty(),
-            };
-            if is_foreign {
-                return Ok(Removal::Foreign);
-            }
-            if !teardown {
-                ssh.causeway(&leave).await?;
-            }
-            uninstall(&ssh).await.map(|()| Removal::Uninstalled)
+            remove_from(&ssh, &machine.name, &how).await
         };
         let why = match attempt.await {
             Err(Failure::Unreachable(why)) => why,
@@ -87,11 +66,11 @@ pub(crate) async fn remove(
         } else if matches!(cause, SshFailure::LoginRefused | SshFailure::OtherHostKey) {
             // Retrying cannot help, and could get this address banned.
             return Err(refusal(machine, &why, cause));
-        } else if !teardown && failing_since.get_or_insert_with(Instant::now).elapsed() < after {
+        } else if !teardown && failing_since.get_or_insert_with(Instant::now).elapsed() < how.after {
             // Counted from the first failure, because a connection may break after a long wait for the lease.
             return Ok(Polled::pending());
         } else {
-            check_gone(machine, &why, None, ports).await?;
+            check_gone(machine, &why, ports).await?;
             "assuming that the machine no longer exists".to_owned()
         };
         note(&format!("{why}; {reason}"));
@@ -100,21 +79,31 @@ pub(crate) async fn remove(
     .await
 }
 
+/// Makes the node `name` leave its fleet and uninstalls it, unless the server has another one.
+pub(in crate::install) async fn remove_from(ssh: &Ssh<'_>, name: &str, how: &GoArgs) -> Result<Removal, Failure> {
+    let is_foreign = match birth_owner(&ssh.read(BIRTH).await?) {
+        Some(owner) => owner != name,
+        None => !ssh.read(CONFIG).await?.is_empty(),
+    };
+    if is_foreign {
+        return Ok(Removal::Foreign);
+    }
+    if !leave::is_teardown() {
+        let [wait, patience] = [how.wait, how.after].map(|time| format!("{}ms", time.as_millis()));
+        let mut leave = vec!["machine", "here", "leave", name, "--wait", &wait, "--after", &patience];
+        leave.extend(how.successor.then_some("--successor"));
+        ssh.causeway(&leave).await?;
+    }
+    uninstall(ssh).await.map(|()| Removal::Uninstalled)
+}
+
 /// Stops the node at once, and removes it with its programs. On a server that never got the programs, removes only the inventory
 /// file.
-pub(super) async fn uninstall(ssh: &Ssh<'_>) -> Result<(), Failure> {
+pub(in crate::install) async fn uninstall(ssh: &Ssh<'_>) -> Result<(), Failure> {
     if ssh.causeway(&["machine", "here", "remove"]).await?.is_none() {
         ssh.script(r#"rm -f "$1"; rmdir "${1%/*}" 2>/dev/null || true"#, &[INVENTORY]).await?;
     }
     Ok(())
-}
-
-/// How long to keep trying a machine that is to be removed, after this `failure`.
-pub(super) fn patience(machine: &Machine, failure: &Failure) -> Duration {
-    let Failure::Unreachable(why) = failure else { return Duration::ZERO };
-    // Retrying a refused login cannot help, and could get this address banned.
-    let is_final = matches!(SshFailure::of(why), SshFailure::LoginRefused | SshFailure::OtherHostKey);
-    if is_final || leave::is_teardown() || is_declared_gone(machine) { Duration::ZERO } else { GONE_AFTER }
 }
 
 /// Fails if [`remove`] would leave a node of `machines` running. Changes nothing.
@@ -158,7 +147,7 @@ pub(crate) async fn check_removable(machines: &[Machine]) -> Result<(), Failure>
 }
 
 /// The failure for the node `name`, whose SSH connection has failed with `why`, but which `witness` still reaches.
-pub(super) fn still_reached(name: &str, why: &str, witness: &str) -> Failure {
+pub(in crate::install) fn still_reached(name: &str, why: &str, witness: &str) -> Failure {
     Failure::Unreachable(format!(
         "{why}\n{name} was not removed, because {witness} still reaches {name}. Make SSH to it work, or run `causeway node leave \
          {name}` on {witness} and uninstall it yourself, and try again."
@@ -173,16 +162,12 @@ async fn heard_by(node: &Asked) -> Vec<String> {
 }
 
 fn is_declared_gone(machine: &Machine) -> bool {
-    list(GONE_VARIABLE, "").contains(&machine.name)
+    declared_gone().contains(&machine.name)
 }
 
-/// For a server without a node, whose SSH connection has failed with `why`: fails unless the server is gone.
-pub(super) async fn skip_if_silent(machine: &Machine, why: &str) -> Result<(), Failure> {
-    if !is_declared_gone(machine) {
-        check_ssh_is_silent(machine, why, SshFailure::of(why)).await?;
-    }
-    note(&format!("{why}; assuming that the machine no longer exists"));
-    Ok(())
+/// The names of the machines that the operator knows to be gone.
+pub(in crate::install) fn declared_gone() -> Vec<String> {
+    list(GONE_VARIABLE, "")
 }
 
 async fn check_ssh_is_silent(machine: &Machine, why: &str, cause: SshFailure) -> Result<(), Failure> {
@@ -196,19 +181,10 @@ async fn check_ssh_is_silent(machine: &Machine, why: &str, cause: SshFailure) ->
     if is_silent { Ok(()) } else { Err(refusal(machine, why, cause)) }
 }
 
-/// Fails unless a machine whose SSH connection has failed with `why` is gone. `witness` names a fleet member that can still reach
-/// the machine's node, if there is one.
-pub(super) async fn check_gone(machine: &Machine, why: &str, witness: Option<&str>, ports: &[u16]) -> Result<(), Failure> {
-    let (cause, is_declared_gone) = (SshFailure::of(why), is_declared_gone(machine));
-    if !is_declared_gone {
-        check_ssh_is_silent(machine, why, cause).await?;
-    }
-    if let Some(witness) = witness {
-        return Err(still_reached(&machine.name, why, witness));
-    }
-    if is_declared_gone {
-        return Ok(());
-    }
+/// Fails unless a machine whose SSH connection has failed with `why` is gone.
+async fn check_gone(machine: &Machine, why: &str, ports: &[u16]) -> Result<(), Failure> {
+    let cause = SshFailure::of(why);
+    check_ssh_is_silent(machine, why, cause).await?;
     let host = machine.ssh.host.as_str();
     let dial = async |port: &u16| timeout(DIAL_TIMEOUT, causeway_dial::connect((host, *port))).await.ok()?.ok().map(|_| *port);
     match join_all(ports.iter().map(dial)).await.into_iter().flatten().next() {
@@ -218,7 +194,7 @@ pub(super) async fn check_gone(machine: &Machine, why: &str, witness: Option<&st
 }
 
 /// Formats a failure to read a declared machine, and adds the Terraform variable that the operator should check.
-pub(super) fn with_remedy(machine: &Machine, failure: &Failure) -> String {
+pub(in crate::install) fn with_remedy(machine: &Machine, failure: &Failure) -> String {
     match failure {
         _ if machine.is_in_cloud() => failure.to_string(),
         Failure::Unreachable(why) => format!("{why}\n{}.", remedy(machine, SshFailure::of(why))),

@@ -79,6 +79,7 @@ pub(crate) struct NodeWanted {
     /// The mesh port, as HOST:PORT, if the machine boots with a nonce and waits there for the mesh key.
     pub enrol_at: Option<String>,
     /// The file with the fleet's mesh key, on the calling machine.
+    #[serde(default)]
     pub mesh_key_file: PathBuf,
     /// The mesh addresses of the other nodes, as HOST:PORT.
     #[serde(default)]
@@ -133,7 +134,7 @@ pub(crate) fn parse<T: DeserializeOwned>(flag: &str, text: &str) -> Result<T, Fa
 
 impl Access {
     /// The key file, with `~` expanded here, so that Terraform's state contains no user's home directory.
-    pub(super) fn key_path(&self) -> Option<PathBuf> {
+    pub(in crate::install) fn key_path(&self) -> Option<PathBuf> {
         let file = self.key_file.as_ref()?;
         match (file.strip_prefix("~"), std::env::home_dir()) {
             (Ok(below), Some(home)) => Some(home.join(below)),
@@ -144,16 +145,25 @@ impl Access {
 
 impl Machine {
     /// Whether this is a cloud machine, which Terraform creates and deletes itself.
-    pub(super) const fn is_in_cloud(&self) -> bool {
+    pub(in crate::install) const fn is_in_cloud(&self) -> bool {
         matches!(self.ssh.host_key, HostKey::Vouched { .. })
     }
 
-    pub(super) fn has_address_of(&self, other: &Self) -> bool {
+    pub(in crate::install) fn has_address_of(&self, other: &Self) -> bool {
         (&self.ssh.host, self.ssh.port) == (&other.ssh.host, other.ssh.port)
     }
 
+    /// The same route without the private key's path, which is specific to one checkout.
+    pub(in crate::install) fn without_key(&self) -> Self {
+        self.with_key(None)
+    }
+
+    pub(in crate::install) fn with_key(&self, key_file: Option<PathBuf>) -> Self {
+        Self { name: self.name.clone(), ssh: Access { key_file, ..self.ssh.clone() } }
+    }
+
     /// The Terraform variable that describes it, in backticks.
-    pub(super) fn variable(&self) -> String {
+    pub(in crate::install) fn variable(&self) -> String {
         if self.name == HEADSCALE { "`headscale.ssh`".to_owned() } else { format!("`hosts.{}`", self.name) }
     }
 
@@ -215,8 +225,22 @@ impl NodeWanted {
     }
 }
 
+/// Adds the settings of `overlay` to `base`, section by section.
+pub(in crate::install) fn merge(base: &mut Value, overlay: Value) {
+    match (base, overlay) {
+        (Value::Object(base), Value::Object(overlay)) => {
+            for (name, value) in overlay {
+                if !value.as_object().is_some_and(serde_json::Map::is_empty) {
+                    merge(base.entry(name).or_insert(Value::Null), value);
+                }
+            }
+        }
+        (base, overlay) => *base = overlay,
+    }
+}
+
 /// Removes nulls, which Terraform uses for omitted values and TOML cannot represent.
-pub(super) fn without_null(value: Value) -> Value {
+pub(in crate::install) fn without_null(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
             fields.into_iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| (name, without_null(value))).collect()

@@ -29,7 +29,7 @@ use super::voucher::Voucher;
 use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_file, write_atomically};
 use crate::client::connection::{DEFAULT_SOCKET, Settings, Target};
-use crate::client::person::record_forwarding;
+use crate::client::person::{self, record_forwarding};
 use crate::operate::mesh_key;
 use crate::operate::release::Release;
 
@@ -168,7 +168,7 @@ impl<'a> Ssh<'a> {
     }
 
     /// Whether the user's configuration reaches `machine` through jump hosts, and the last of them accepts a login.
-    pub(super) async fn has_working_jump_host(machine: &'a Machine) -> bool {
+    pub(in crate::install) async fn has_working_jump_host(machine: &'a Machine) -> bool {
         let logs_in = async {
             let ssh = Self::with_key(machine, None).ok()?;
             let config = ssh.login.command().args(["-G", "--", ssh.host]).stdin(Stdio::null()).output().await.ok()?.stdout;
@@ -256,7 +256,11 @@ impl<'a> Ssh<'a> {
     /// # Errors
     /// [`Failure::Unreachable`] if the machine does not answer, otherwise the command's error.
     pub(crate) async fn causeway(&self, arguments: &[&str]) -> Result<Option<String>, Failure> {
-        self.run(&[&["/usr/bin/causeway"], arguments].concat(), Input::Nothing).await
+        self.causeway_reading(arguments, Input::Nothing).await
+    }
+
+    async fn causeway_reading(&self, arguments: &[&str], input: Input<'_>) -> Result<Option<String>, Failure> {
+        self.run(&[&["env", &person::assignment(&self.destination()), "/usr/bin/causeway"], arguments].concat(), input).await
     }
 
     /// Applies the desired state to the machine.
@@ -265,7 +269,7 @@ impl<'a> Ssh<'a> {
     /// As [`Self::causeway`].
     pub(crate) async fn settle(&self, wanted: &Wanted) -> Result<Settled, Failure> {
         let text = serde_json::to_string(wanted).context("failed to encode the machine specification")?;
-        let done = self.run(&["/usr/bin/causeway", "machine", "here", "settle"], Input::Text(&text)).await?;
+        let done = self.causeway_reading(&["machine", "here", "settle"], Input::Text(&text)).await?;
         let gone = || anyhow!("{}: /usr/bin/causeway no longer exists", self.name);
         Ok(serde_json::from_str(&done.ok_or_else(gone)?).with_context(|| format!("{}: invalid response", self.name))?)
     }
@@ -277,13 +281,13 @@ impl<'a> Ssh<'a> {
     }
 
     /// The text of a remote file, or an empty string if it does not exist.
-    pub(super) async fn read(&self, path: &str) -> Result<String, Failure> {
+    pub(in crate::install) async fn read(&self, path: &str) -> Result<String, Failure> {
         let text = self.run(&["sh", "-c", r#"[ ! -e "$1" ] || cat "$1""#, "sh", path], Input::Nothing).await?;
         Ok(text.with_context(|| format!("{}: cat is not installed", self.name))?)
     }
 
     /// Replaces a remote file atomically. The length check guards against a connection that breaks.
-    pub(super) async fn write(&self, path: &str, text: &str) -> Result<(), Failure> {
+    pub(in crate::install) async fn write(&self, path: &str, text: &str) -> Result<(), Failure> {
         let script = r#"umask 077 && mkdir -p "${1%/*}" && rm -f "$1.new" && set -C &&
             cat >"$1.new" && [ "$(wc -c <"$1.new")" -eq "$2" ] && mv "$1.new" "$1""#;
         let done = self.run(&["sh", "-c", script, "sh", path, &text.len().to_string()], Input::Text(text)).await?;
@@ -313,7 +317,12 @@ impl<'a> Ssh<'a> {
     }
 
     /// As [`Self::script`], with `text` on standard input, where other users cannot see it.
-    pub(super) async fn script_reading(&self, script: &str, arguments: &[&str], text: &str) -> Result<String, Failure> {
+    pub(in crate::install) async fn script_reading(
+        &self,
+        script: &str,
+        arguments: &[&str],
+        text: &str,
+    ) -> Result<String, Failure> {
         self.run_script(script, arguments, Input::Text(text)).await
     }
 

@@ -10,7 +10,7 @@ use crate::operate::release::{INSTALL, Release};
 
 /// The staging directory on the server. It holds both programs, and the release's file under the name `release`. It is not in
 /// /tmp, which may forbid execution.
-pub(super) const DIR: &str = "/var/lib/causeway-release";
+pub(in crate::install) const DIR: &str = "/var/lib/causeway-release";
 
 const KEEP_IF_SAME: &str = r#"if echo "$2  $1/release" | sha256sum -c >/dev/null 2>&1; then echo same; else rm -rf "$1"; fi"#;
 /// Prints the staged version. Any failure becomes exit code 1, because a shell reports a missing dynamic loader with the code for
@@ -72,7 +72,7 @@ pub(crate) async fn check(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failur
 ///
 /// Returns the changed keys for which the current node must restart, or `None` if the release is older than 0.6.0 and cannot
 /// report them.
-pub(super) async fn check_config(
+pub(in crate::install) async fn check_config(
     ssh: &Ssh<'_>,
     is_staged: bool,
     has_data: bool,
@@ -86,7 +86,7 @@ pub(super) async fn check_config(
 }
 
 /// Installs the release. A package restarts a running node at once.
-pub(super) async fn install(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failure> {
+pub(in crate::install) async fn install(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failure> {
     stage_and_install(ssh, release, false).await
 }
 

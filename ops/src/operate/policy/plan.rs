@@ -23,7 +23,7 @@ pub(crate) async fn plan(
     plan_with(operator, current, document, &Readmit::Named(HashSet::new())).await
 }
 
-/// As [`plan`]. The draft undoes no removal until it gets the preview's `readmission`, which [`Readmit::Declared`] gives it at once.
+/// As [`plan`]. The draft undoes no removal until it gets the preview's `readmission`.
 pub(crate) async fn plan_with(
     operator: &Operator,
     current: Revision,
@@ -59,9 +59,6 @@ pub(crate) async fn plan_with(
     });
     // A node of release 0.6.0 drops these fields, and then finds the signature wrong. So set them only where they have an effect.
     draft.keep_removals &= !plan.kept_out.is_empty();
-    if matches!(readmit, Readmit::Declared) {
-        draft.readmission = plan.readmission.clone();
-    }
     Ok((draft, Preview::new(plan, (&old, &new), &tunnels, remarks.unwrap_or_default())))
 }
 

@@ -18,8 +18,6 @@ pub(crate) enum Readmit {
     Named(HashSet<String>),
     /// Undo none, and apply the rest of the change.
     Nothing,
-    /// Undo all. For Terraform, which decides that itself.
-    Declared,
 }
 
 impl Readmit {
@@ -46,7 +44,6 @@ impl Readmit {
         match self {
             Self::Named(names) => readmitted.iter().filter(|name| !names.contains(*name)).cloned().collect(),
             Self::Nothing => readmitted.to_vec(),
-            Self::Declared => Vec::new(),
         }
     }
 }

@@ -267,6 +267,9 @@ pub(crate) fn is_public_map(url: &str) -> bool {
     Url::parse(url).is_ok_and(|url| matches!(url.host_str(), Some("controlplane.tailscale.com" | "login.tailscale.com")))
 }
 
+/// The name of the manager's copy of the map.
+pub(crate) const COPY_NAME: &str = "causeway-derp.yaml";
+
 /// Reads a map file as Headscale does, which also accepts a file that is empty or that only removes regions.
 pub(super) fn read_map(file: &Path) -> anyhow::Result<DerpMap> {
     let bytes = input::read(file, DERP_MAP_LEN_MAX)?;

@@ -68,7 +68,6 @@ impl Terraform {
             format!("-var=leash={}", leash.display()),
             format!("-var=network={network}"),
             format!("-var=set={}", serde_json::to_string(&crate::sandbox::dev::protocol_settings([127, 0, 0, 1].into(), &[]))?),
-            format!("-var=cli={{path={:?}}}", node::causeway()?),
         ];
         Ok(Self { program, root: copy.join(ROOT), log: dir.join("terraform.log"), variables, running: None, begun: false })
     }
@@ -128,7 +127,7 @@ impl Terraform {
         // Disable prompts and update checks, and ignore the user's configuration. A missing configuration file would
         // print warnings.
         command.env("CHECKPOINT_DISABLE", "1").env("TF_IN_AUTOMATION", "1").env("TF_CLI_CONFIG_FILE", "/dev/null");
-        command.env_remove("TF_DATA_DIR").env_remove("TF_WORKSPACE").env("CAUSEWAY_TEARDOWN", "1");
+        command.env_remove("TF_DATA_DIR").env_remove("TF_WORKSPACE").env("CAUSEWAY_CLI", node::causeway()?);
         // Ctrl-C must reach only the demo, which then stops Terraform gracefully.
         command.stdin(Stdio::null()).process_group(0);
         let mut child = tokio::process::Command::from(command)
@@ -164,7 +163,7 @@ fn copy_tree(from: &Path, to: &Path) -> anyhow::Result<()> {
             continue;
         }
         let (source, target) = (entry.path(), to.join(&name));
-        if entry.file_type()?.is_dir() {
+        if source.is_dir() {
             copy_tree(&source, &target)?;
         } else {
             std::fs::copy(&source, &target).with_context(|| format!("failed to copy {}", source.display()))?;

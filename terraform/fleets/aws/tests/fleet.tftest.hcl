@@ -1,5 +1,11 @@
 # With providers that make nothing.
 
+mock_provider "causeway" {
+  mock_resource "causeway_fleet" {
+    defaults = { failure = "" }
+  }
+}
+
 mock_provider "aws" {
   mock_data "aws_ami_ids" {
     defaults = { ids = ["ami-0123456789abcdef0"] }
@@ -46,7 +52,7 @@ run "another_region_touches_no_machine" {
     before = run.a_fleet
 
     # Nor do a listener, a release, a policy and a configuration.
-    policy = "../../modules/policy/tests/policy.toml"
+    policy = "policy.toml"
     config = { limits = { connections = 5 } }
     machines = {
       fra = { image = "ami-0123456789abcdef0" }

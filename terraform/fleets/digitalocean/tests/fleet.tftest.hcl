@@ -1,5 +1,11 @@
 # With providers that make nothing.
 
+mock_provider "causeway" {
+  mock_resource "causeway_fleet" {
+    defaults = { failure = "" }
+  }
+}
+
 mock_provider "digitalocean" {
   mock_resource "digitalocean_droplet" {
     defaults = { ipv4_address = "192.0.2.7", ipv6_address = "2001:db8:7::1" }
@@ -36,7 +42,7 @@ run "another_region_touches_no_machine" {
     before = run.a_fleet
 
     # Nor do a listener, a release, a policy and a configuration.
-    policy   = "../../modules/policy/tests/policy.toml"
+    policy   = "policy.toml"
     config   = { limits = { connections = 5 } }
     machines = { new = { config = { limits = { egress_billing_day = 2 } } } }
     fleet    = { name = "test", domain = "relay.example.net", listeners = { tx3 = { port = 7000 } } }

@@ -1,5 +1,11 @@
 # With providers that make nothing.
 
+mock_provider "causeway" {
+  mock_resource "causeway_fleet" {
+    defaults = { failure = "" }
+  }
+}
+
 mock_provider "hcloud" {
   mock_resource "hcloud_primary_ip" {
     defaults = { id = 7, ip_address = "192.0.2.8", ip_network = "2001:db8:8::/64" }
@@ -55,7 +61,7 @@ run "another_region_touches_no_machine" {
     before = run.a_fleet
 
     # Nor do a listener, a release, a policy and a configuration.
-    policy = "../../modules/policy/tests/policy.toml"
+    policy = "policy.toml"
     config = { limits = { connections = 5 } }
     machines = {
       sao = { image = "ami-0123456789abcdef0" }

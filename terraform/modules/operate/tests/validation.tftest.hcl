@@ -1,21 +1,14 @@
-# Plans only: nothing is started.
+# Plans only: nothing is read or started.
+
+mock_provider "causeway" {}
 
 variables {
   fleet     = { name = "test" }
   state_dir = "/nowhere"
   cli       = { path = "causeway" }
-  plan      = { voters = ["fra-1"], digest = "d" }
+  plan      = { voters = ["fra-1"] }
   machines = {
     "fra-1" = { region = "fra", ordinal = 1, derp_region_id = 901, fqdn = "fra-1.relay.example.net", voter = true, id = "1", public_ipv4 = "127.90.1.11", internal = "127.90.1.11:17443" }
-  }
-}
-
-run "the_status_lies_with_the_fleet" {
-  command = plan
-
-  assert {
-    condition     = terraform_data.status[0].input == "/nowhere/status.json"
-    error_message = "wrong file"
   }
 }
 
@@ -32,20 +25,6 @@ run "settings_of_the_map_hold_only_what_is_given" {
       regions = { "901" = { score = 0.8, balancer = { host_name = "b.example" } } }
     }
     error_message = "wrong settings"
-  }
-
-  assert {
-    condition     = length(terraform_data.derp_map) == 1
-    error_message = "they are applied once"
-  }
-}
-
-run "without_settings_the_map_is_left_alone" {
-  command = plan
-
-  assert {
-    condition     = length(terraform_data.derp_map) == 0
-    error_message = "nothing is to be applied"
   }
 }
 

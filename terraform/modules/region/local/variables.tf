@@ -60,23 +60,14 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Local node settings: `state_dir` (contains one directory per node), `network` (the loopback /16 for their addresses), `metrics_port` (the same on every address), `leash` (a file whose exclusive lock keeps the nodes running), `set` (configuration overrides, each KEY=VALUE with a TOML path), `node_set` (further overrides by node name), and the `release`, `mesh_key_file` and `require_policy` for new nodes."
+  description = "Local node settings: `network` (the loopback /16 for their addresses), `metrics_port` (the same on every address), `set` (overrides for every node), `node_set` (for single nodes), and `require_policy`."
   type = object({
-    state_dir      = string
     network        = optional(string, "127.90.0.0/16")
     metrics_port   = optional(number, 19090)
-    leash          = optional(string)
     set            = optional(list(string), [])
     node_set       = optional(map(list(string)), {})
-    release        = optional(object({ version = string, source = string, sha256 = string }))
-    mesh_key_file  = optional(string)
     require_policy = optional(bool, false)
   })
-
-  validation {
-    condition     = startswith(var.settings.state_dir, "/")
-    error_message = "settings.state_dir must be an absolute path, because the nodes outlive Terraform's working directory."
-  }
 
   validation {
     condition     = try(cidrhost(var.settings.network, 0) == split("/", var.settings.network)[0] && endswith(var.settings.network, "/16"), false) && startswith(var.settings.network, "127.")
@@ -92,9 +83,4 @@ variable "settings" {
     condition     = !can(regex("verify_url\\W+http[^\"]*\\?", jsonencode(var.settings)))
     error_message = "A `verify_url` has a query, whose token would be in the plan and the state. Move it to the file of `policy`."
   }
-}
-
-variable "cli" {
-  description = "Path of the `causeway` program, or its name on the PATH."
-  type        = object({ path = string })
 }

@@ -7,6 +7,7 @@ use causeway_client::Trust;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::cluster::{DEADLINE, wait_for};
+use causeway_tests_integration::files::write_program;
 use causeway_tests_integration::ssh::Site;
 use serde_json::{Value, json};
 
@@ -15,7 +16,6 @@ use super::ssh::{Fleet, region};
 use crate::example_policy::{is_connected, log_in};
 
 pub(super) const LIMIT: Duration = Duration::from_secs(900);
-pub(super) const REPAIR: &str = "-replace=module.operate.terraform_data.converge[0]";
 const POLICY: &str = "[admission]\nsources = ['deny_file']\ndeny_file = 'deny'\n";
 
 /// The variables of a fleet with one node in each region, of which the first votes. All its paths are relative.
@@ -42,12 +42,14 @@ pub(super) fn expect_refusal(fleet: &Fleet, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the module `drift` would report.
+/// The steps and the problems of a plan, one per line.
 pub(super) fn drift(fleet: &Fleet) -> anyhow::Result<String> {
-    let program: Vec<String> = serde_json::from_value(fleet.root.outputs()?["drift"]["program"].clone())?;
-    let output = std::process::Command::new(&program[0]).args(&program[1..]).current_dir(fleet.root.path()).output()?;
-    let result: Value = serde_json::from_slice(&output.stdout).context(String::from_utf8(output.stderr)?)?;
-    Ok(result["drift"].as_str().context("a string")?.to_owned())
+    fleet.root.succeed(&["plan", "-out=plan"])?;
+    let plan: Value = serde_json::from_str(&fleet.root.shell("terraform show -json plan")?)?;
+    let changes = plan["resource_changes"].as_array().into_iter().flatten();
+    let after = changes.filter(|change| change["type"] == "causeway_fleet").map(|change| &change["change"]["after"]);
+    let lines = after.flat_map(|after| ["steps", "problems"].map(|name| after[name].as_array())).flatten().flatten();
+    Ok(lines.filter_map(Value::as_str).collect::<Vec<_>>().join("\n"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,19 +85,23 @@ async fn any_checkout_changes_routes_and_revokes_but_restores_no_retired_key() -
         wrong["fra-1"]["ipv4"] = json!("10.90.199.2");
         fleet.root.set("hosts", &wrong);
         expect_refusal(&fleet, "but not at the new address 10.90.199.2")?;
-        // The state keeps the settings of a refused apply.
-        wrong["nyc-1"]["user"] = json!("no-such-user");
-        fleet.root.set("hosts", &wrong);
-        expect_refusal(&fleet, "SSH connection")?;
         fleet.root.set("hosts", &hosts);
-        ensure!(fleet.root.destroy(&[]).is_err());
+        ensure!(fleet.root.shell("terraform destroy").is_err_and(|error| error.to_string().contains("CAUSEWAY_TEARDOWN=1")));
+        fleet.root.shell("terraform taint module.operate.causeway_fleet.this")?;
+        expect_refusal(&fleet, "terraform untaint")?;
+        fleet.root.shell("terraform untaint module.operate.causeway_fleet.this")?;
+        // Another operator's key file is no change.
+        std::fs::copy(fleet.site.key_file(), fleet.root.path().join("own_key"))?;
+        fleet.root.plan_is_empty(&["-var=ssh_key_file=own_key"])?;
         ensure!(identities(&fleet)? == before && fleet.mesh_keys("fra-1")? == key);
 
         let (entry, trust, thief) = (&map.regions[&RegionId(901)].nodes[0], Trust::system()?, NodePrivate::generate());
         is_connected(log_in(entry, &trust, &thief).await?, &thief).await?;
         fleet.machines.get_mut("nyc-1").context("nyc-1")?.kill()?;
         std::fs::write(fleet.root.path().join("deny"), thief.public().to_text())?;
-        expect_refusal(&fleet, "The policy is in force, but no node was changed")?;
+        fleet.root.set("config", &json!({ "log": { "filter": "debug" } }));
+        expect_refusal(&fleet, "The other steps of the plan are done")?;
+        fleet.machines["fra-1"].run("grep debug /etc/causeway/causewayd.toml")?;
         let admitted = async { is_connected(log_in(entry, &trust, &thief).await?, &thief).await };
         ensure!(admitted.await.is_err(), "a dead server has held up the revocation");
         Ok(())
@@ -121,16 +127,17 @@ async fn drift_is_reported_and_any_apply_repairs_it() -> anyhow::Result<()> {
         fleet.machines["sin-1"].run("causeway machine here remove")?;
         let found = drift(&fleet)?;
         for part in [
-            "fra-1: /etc/causeway/causewayd.toml was",
-            "nyc-1: its programs were",
-            "sin-1: its server is empty",
-            "policy was",
-            "DERP map were",
+            "reload fra-1 for region.name",
+            "start nyc-1",
+            "install sin-1",
+            "evict sin-1",
+            "apply the policy",
+            "settings of the DERP map",
         ] {
             ensure!(found.contains(part), "expected {part:?}: {found}");
         }
 
-        fleet.root.apply(&[REPAIR])?;
+        fleet.root.succeed(&["apply", "plan"])?;
         assert_eq!(drift(&fleet)?, "");
         let is_same: Vec<bool> = identities(&fleet)?.iter().zip(&before).map(|(now, before)| now[0] == before[0]).collect();
         assert_eq!(is_same, [true, true, false]);
@@ -171,7 +178,7 @@ async fn a_node_moves_to_another_server_only_when_its_clients_can_follow() -> an
         expect_refusal(&fleet, "nyc-1 serves again")?;
         drop(client);
         is_connected(log_in(entry, &trust, &key).await?, &key).await?;
-        ensure!(fleet.installed()? == ["fra-1"]);
+        ensure!(old.run("test -e /etc/causeway/birth").is_ok());
 
         // The node would not repeat its test of the clients for a minute.
         fleet.root.shell("CAUSEWAY_TEARDOWN=1 terraform apply")?;
@@ -191,17 +198,21 @@ async fn a_node_moves_to_another_server_only_when_its_clients_can_follow() -> an
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_the_state_of_every_release() -> anyhow::Result<()> {
     // The first release has no `fleets/ssh`.
-    for release in ["1405f52", "92525fd", "0515cf8", "a796730", "a68cc87"] {
+    for release in ["1405f52", "92525fd", "0515cf8", "a796730", "a68cc87", "51a1fa80"] {
         Site::run(LIMIT, async |site| {
             let Some(mut fleet) = Fleet::new(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
             fleet.root.set("regions", &json!({ "fra": region(901, 1, 1), "nyc": region(902, 1, 0) }));
             fleet.root.use_modules_of(Some(release))?;
-            fleet.root.apply(&[])?;
+            // Today's CLI stands in for that of the release, which knew one more field.
+            let cli = fleet.root.dir().join("earlier-cli");
+            let without_field = r#"CAUSEWAY_FLEET=$(printenv CAUSEWAY_FLEET | sed 's/"expects_fleet":[a-z]*,//')"#;
+            write_program(&cli, &format!("#!/bin/sh\n{without_field} exec \"$CAUSEWAY_CLI\" \"$@\"\n"))?;
+            fleet.root.apply(&["-var", &format!("cli={}", json!({ "path": cli }))])?;
             let (before, map) = (identities(&fleet)?, fleet.root.derp_map()?);
             fleet.root.use_modules_of(None)?;
             // The CLI of that release has recorded no routes.
             fleet.machines.values().try_for_each(|machine| machine.run("rm -f /etc/causeway/inventory.json").map(drop))?;
-            if release != "a68cc87" {
+            if !["a68cc87", "51a1fa80"].contains(&release) {
                 let refusal = fleet.root.destroy(&[]).err().context("the destroy has succeeded")?.to_string();
                 ensure!(refusal.contains("No node was removed") && identities(&fleet)? == before, "{refusal}");
             }
@@ -209,7 +220,7 @@ async fn fleet_test_of_the_state_of_every_release() -> anyhow::Result<()> {
             fleet.root.set("regions", &json!({ "fra": region(901, 1, 1) }));
             expect_refusal(&fleet, "declare nyc-1 on that server and apply once")?;
             fleet.root.variables.insert("TF_VAR_regions".to_owned(), regions);
-            ensure!(fleet.root.apply(&[])?.contains("record that the nodes which an earlier release has installed"));
+            ensure!(fleet.root.apply(&[])?.contains("update Terraform's records"));
             ensure!(identities(&fleet)? == before && fleet.root.derp_map()? == map, "a node has changed");
             fleet.root.plan_is_empty(&[])?;
             fleet.root.destroy(&[])?;

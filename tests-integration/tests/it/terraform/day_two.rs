@@ -55,15 +55,16 @@ async fn apply(fleet: &mut dyn Target, what: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Applies it after Ctrl-C, which kills what Terraform runs: once soon after it has printed each of `commands`.
+/// Applies it after Ctrl-C, once soon after the provider has logged each of `commands`.
 async fn apply_after_interruptions(fleet: &mut dyn Target, commands: &[&str]) -> anyhow::Result<()> {
     for command in commands {
         let apply = fleet.root().command(&["apply", "-auto-approve", "-input=false", "-no-color"]);
-        let mut apply = tokio::process::Command::from(apply).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        let mut apply = tokio::process::Command::from(apply);
+        let mut apply = apply.env("TF_LOG_PROVIDER", "debug").stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
         let mut running = Pid::from_raw(apply.id().context("a process")?.cast_signed());
-        let mut lines = BufReader::new(apply.stdout.take().context("piped")?).lines();
+        let mut lines = BufReader::new(apply.stderr.take().context("piped")?).lines();
         while let Some(line) = lines.next_line().await? {
-            if let Some(terraform) = running.take_if(|_| line.contains(command)) {
+            if let Some(terraform) = running.take_if(|_| line.contains(&format!("causeway: {command}"))) {
                 let delay = Duration::from_millis(rand::random_range(0..400));
                 println!("Ctrl-C {delay:?} after {command}");
                 // Not to wait for anything: any moment will do.
@@ -190,48 +191,38 @@ async fn changes(fleet: &mut dyn Target, anew: &[&str]) -> anyhow::Result<()> {
     fleet.root().set("regions", &regions(&[("fra", 1), ("nyc", 2), ("sin", 1)], &births));
     apply(fleet, "a node retired").await?;
     ensure!(is_whole(fleet, 4, &VOTERS)? == id, "it is another fleet");
-    // Without CAUSEWAY_TEARDOWN: machines leave one by one, down to the last voter.
-    fleet.root().succeed(&["destroy", "-auto-approve"])?;
+    fleet.root().destroy(&[])?;
     fleet.is_clean()
 }
 
-/// What Terraform prints as each step begins.
-struct Steps {
-    install: &'static str,
-    form: &'static str,
-    rotate: &'static str,
-    upgrade: &'static str,
-    remove: &'static str,
-    replace: &'static str,
-}
-
-async fn accidents(fleet: &mut dyn Target, steps: Steps) -> anyhow::Result<()> {
+async fn accidents(fleet: &mut dyn Target) -> anyhow::Result<()> {
     let three = [("fra", 1), ("nyc", 1), ("sin", 1)];
     fleet.root().set("regions", &regions(&three, &[]));
-    apply_after_interruptions(fleet, &[steps.install, steps.form]).await?;
+    apply_after_interruptions(fleet, &["install", "form a new"]).await?;
     let (id, before) = (is_whole(fleet, 3, &VOTERS)?, running(fleet)?);
 
     let (version, mesh_key) = (want_next_release(fleet.root())?, want_next_mesh_key(fleet.root())?);
-    apply_after_interruptions(fleet, &[steps.rotate, steps.upgrade]).await?;
+    apply_after_interruptions(fleet, &["rotate", "upgrade"]).await?;
     all_run(fleet, &version)?;
     all_have(fleet, &mesh_key)?;
 
     let mut two = json!({ "fra": region(901, 1, 1), "nyc": region(902, 1, 0) });
     fleet.root().set("regions", &two);
-    apply_after_interruptions(fleet, &[steps.remove]).await?;
+    apply_after_interruptions(fleet, &["drain and"]).await?;
     is_whole(fleet, 2, &["fra-1"])?;
 
     // The only voter.
     two["fra"]["births"] = json!({ "fra-1": { "generation": 2 } });
     fleet.root().set("regions", &two);
-    apply_after_interruptions(fleet, &[steps.replace, steps.install]).await?;
+    apply_after_interruptions(fleet, &["drain and", "install"]).await?;
     ensure!(is_whole(fleet, 2, &["fra-1"])? == id, "it is another fleet");
     ensure!(running(fleet)?["fra-1"].1 != before["fra-1"].1, "it is the same node");
 
     // Nobody says so to Terraform.
     fleet.kill()?;
     let begun = Instant::now();
-    fleet.root().succeed(&["destroy", "-auto-approve"])?;
+    fleet.root().variables.insert("CAUSEWAY_GONE".to_owned(), "fra-1,nyc-1".to_owned());
+    fleet.root().destroy(&[])?;
     ensure!(begun.elapsed() < 2 * DEADLINE, "a dead fleet took {:?} to go", begun.elapsed());
     Ok(())
 }
@@ -257,15 +248,7 @@ async fn fleet_test_of_day_two_on_ssh_machines() -> anyhow::Result<()> {
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_this_machine() -> anyhow::Result<()> {
     let Some(mut fleet) = Workspace::new()? else { return Ok(()) };
-    let steps = Steps {
-        install: "\"start\"",
-        form: "\"init\"",
-        rotate: "\"mesh-key\"",
-        upgrade: "\"rollout\"",
-        remove: "\"] (local-exec): Executing",
-        replace: "--successor",
-    };
-    accidents(&mut fleet, steps).await?;
+    accidents(&mut fleet).await?;
     fleet.is_clean()
 }
 
@@ -274,14 +257,6 @@ async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_this_machine() ->
 async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_ssh_machines() -> anyhow::Result<()> {
     Site::run(Duration::from_mins(20), async |site| {
         let Some(mut fleet) = Fleet::new(site, &VOTERS)? else { return Ok(()) };
-        let steps = Steps {
-            install: "installing a new node",
-            form: "forming the fleet",
-            rotate: "rotating",
-            upgrade: "checking the new process",
-            remove: "removing the node",
-            replace: "replacing",
-        };
-        accidents(&mut fleet, steps).await
+        accidents(&mut fleet).await
     })
 }

@@ -51,6 +51,7 @@ impl<'a> Caller<'a> {
             arguments[name] = serde_json::from_str::<Value>(text).unwrap_or_else(|_| json!(text));
         }
         std::fs::write(dir.join("test_override.tf.json"), json!({ "module": { "relays": arguments } }).to_string())?;
+        fleet.root.shell(&format!("causeway terraform install-provider --dir '{}/terraform.d/plugins'", dir.display()))?;
         Ok(Self { fleet, dir })
     }
 
@@ -101,6 +102,13 @@ async fn a_fleet_moves_out_of_the_checkout_unchanged() -> anyhow::Result<()> {
 
         let caller = Caller::new(&fleet, &["main.tf", "moved.tf"])?;
         std::fs::rename(fleet.root.path().join("terraform.tfstate"), caller.dir.join("terraform.tfstate"))?;
+        std::fs::write(caller.dir.join("other.tf"), "terraform {}")?;
+        for files in ["moved.tf", "moved.tf main.tf test_override.tf.json"] {
+            let typed =
+                format!("mkdir aside && mv {files} aside && terraform init && ! terraform apply && mv aside/* . && rmdir aside");
+            let said = caller.shell(&typed)?;
+            ensure!(said.contains("moved {"), "without {files}: {said}");
+        }
         let said = caller.shell("terraform init && terraform apply")?;
         ensure!(said.contains("0 added, 0 changed, 0 destroyed"), "the move changed the fleet:\n{said}");
         caller.shell("terraform plan -detailed-exitcode")?;

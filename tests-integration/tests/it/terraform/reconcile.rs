@@ -6,7 +6,7 @@ use causeway_tests_integration::programs::{Programs, other_build, output_of};
 use causeway_tests_integration::ssh::Site;
 use serde_json::{Value, json};
 
-use super::converge::{LIMIT, REPAIR, describe, drift, expect_refusal, identities};
+use super::converge::{LIMIT, describe, drift, expect_refusal, identities};
 use super::day_two::Target as _;
 use super::root::Root;
 use super::ssh::{Fleet, region, release};
@@ -52,7 +52,6 @@ async fn a_region_is_swapped_from_any_checkout_and_the_old_one_goes_last() -> an
         let spare = fleet.site.boot()?;
         let (old, swapped) =
             ([("fra-1", 901, "fra-1"), ("sin-1", 902, "sin-1")], [("fra-1", 901, "fra-1"), ("hkg-1", 903, "hkg-1")]);
-        ensure!(fleet.root.shell("terraform destroy -target='module.region[\"sin\"]'")?.contains("Resources: 0 destroyed"));
 
         fleet.machines.insert("hkg-1", spare);
         declare(&mut fleet, &swapped);
@@ -69,7 +68,7 @@ async fn a_region_is_swapped_from_any_checkout_and_the_old_one_goes_last() -> an
 
         fleet.root.check_out_again(&FILES)?;
         declare(&mut fleet, &old);
-        ensure!(fleet.root.apply(&[])?.contains("no node needs to change"));
+        fleet.root.apply(&[])?;
         let spare = fleet.machines.remove("hkg-1").context("hkg-1")?;
         ensure!(identities(&fleet)? == before && spare.run("ls -d /etc/causeway /var/lib/causeway*").is_err());
 
@@ -80,16 +79,14 @@ async fn a_region_is_swapped_from_any_checkout_and_the_old_one_goes_last() -> an
         fleet.machines.insert("hkg-1", spare);
         fleet.root.check_out_again(&FILES)?;
         declare(&mut fleet, &swapped);
-        let steps =
-            ["sin-1: drain it, and uninstall it", "hkg-1: installing a new node", "sin-1 is uninstalled", "STUN gets no answer"];
+        let steps = ["install hkg-1", "drain and uninstall sin-1", "STUN gets no answer"];
         ensure_order(&fleet.root.apply(&[])?, &steps)?;
         ensure!(fleet.installed()? == ["fra-1", "hkg-1"] && members(&fleet, "fra-1")? == ["fra-1", "hkg-1"]);
 
         // Both servers are reused, and the only voter is among them.
         let id = fleet.ask("fra-1", "cluster status")?["fleet_id"].clone();
         declare(&mut fleet, &[("ams-1", 901, "fra-1"), ("tyo-1", 903, "hkg-1")]);
-        let steps =
-            ["fra-1 is uninstalled", "ams-1: installing a new node", "hkg-1 is uninstalled", "tyo-1: installing a new node"];
+        let steps = ["drain and uninstall fra-1", "install ams-1", "drain and uninstall hkg-1", "install tyo-1"];
         ensure_order(&fleet.root.apply(&[])?, &steps)?;
         ensure!(members(&fleet, "fra-1")? == ["ams-1", "tyo-1"] && fleet.ask("fra-1", "cluster status")?["fleet_id"] == id);
         ensure!(fleet.ask("fra-1", "cluster access")?["join_policy"] == "closed");
@@ -110,7 +107,7 @@ async fn an_interrupted_removal_is_reverted_and_a_node_moves_back_to_its_repaire
         fleet.root.apply(&[])?;
         // The first half of a removal.
         fleet.machines["sin-1"].run("causeway node leave --ends sin-1")?;
-        ensure!(fleet.root.apply(&[REPAIR])?.contains("sin-1: end the drain of an unfinished removal"));
+        ensure!(fleet.root.apply(&[])?.contains("end the drain of sin-1"));
 
         // A new server that cannot take the programs costs the node nothing.
         let (before, broken) = (identities(&fleet)?, fleet.site.boot()?);
@@ -118,7 +115,7 @@ async fn an_interrupted_removal_is_reverted_and_a_node_moves_back_to_its_repaire
         let mut hosts = variable(&fleet, "hosts")?;
         hosts["sin-1"] = broken.for_terraform();
         fleet.root.set("hosts", &hosts);
-        expect_refusal(&fleet, "sin-1: installing a new node")?;
+        expect_refusal(&fleet, "failed to drain and uninstall sin-1")?;
         ensure!(identities(&fleet)? == before);
 
         // Its node never learns that it is evicted.
@@ -128,7 +125,8 @@ async fn an_interrupted_removal_is_reverted_and_a_node_moves_back_to_its_repaire
         nft(&fleet, "table inet t { chain c { type filter hook input priority 0; policy drop; }; }")?;
         fleet.provide("spare")?;
         declare(&mut fleet, &[("fra-1", 901, "fra-1"), ("sin-1", 902, "spare")]);
-        ensure!(fleet.root.apply(&[])?.contains("which was not reached"));
+        expect_refusal(&fleet, "add \"sin-1\" to the variable `give_up`")?;
+        ensure!(fleet.root.apply(&["-var=give_up=[\"sin-1\"]"])?.contains("give up sin-1"));
         nft(&fleet, "delete table inet t")?;
 
         declare(&mut fleet, &[("fra-1", 901, "fra-1"), ("sin-1", 902, "sin-1")]);
@@ -149,9 +147,9 @@ async fn a_copy_of_the_variables_changes_nothing_on_the_original_fleet() -> anyh
         one_overlooked["nyc-1"] = spare.for_terraform();
 
         for (name, hosts, is_marked, refusal) in [
-            ("staging", &one_overlooked, true, "belongs to the fleet \"test\": correct `hosts.fra-1`"),
-            ("staging", &variable(&fleet, "hosts")?, true, "belongs to the fleet \"test\""),
-            ("test", &one_overlooked, true, "whose nyc-1 runs at"),
+            ("staging", &one_overlooked, true, "belong to the fleet \"test\": correct `hosts`"),
+            ("staging", &variable(&fleet, "hosts")?, true, "belong to the fleet \"test\""),
+            ("test", &variable(&fleet, "hosts")?, true, "set the variable `take_over`"),
             ("staging", &one_overlooked, false, "whose nyc-1 runs at"),
         ] {
             if !is_marked {
@@ -164,18 +162,20 @@ async fn a_copy_of_the_variables_changes_nothing_on_the_original_fleet() -> anyh
             std::fs::write(copy.path().join("policy.toml"), "[admission]\n")?;
             let original = std::mem::replace(&mut fleet.root, copy);
             expect_refusal(&fleet, refusal)?;
-            ensure!(fleet.root.destroy(&[])?.contains("was left alone"));
+            fleet.root.destroy(&[])?;
             fleet.root = original;
             ensure!(state(&fleet)? == before, "{name}: {refusal}");
         }
 
         for name in ["test", "renamed"] {
             fleet.root.set("fleet", &json!({ "name": name, "domain": "relay.example" }));
-            fleet.root.apply(&[REPAIR])?;
+            fleet.root.apply(&[])?;
             fleet.machines["nyc-1"].run(&format!("grep '\"name\":\"{name}\"' /etc/causeway/inventory.json"))?;
         }
+        fleet.root.shell("rm terraform.tfstate")?;
+        ensure!(fleet.root.apply(&["-var=take_over=true"])?.contains("take the fleet over"));
         ensure!(state(&fleet)? == before);
-        Ok(())
+        fleet.root.plan_is_empty(&[])
     })
 }
 
@@ -194,7 +194,9 @@ async fn an_apply_undoes_no_revocation_unless_it_is_told_to() -> anyhow::Result<
             |fleet: &Fleet| fleet.machines["fra-1"].run("cd /tmp && causeway policy get --dir p >/dev/null && cat p/*.deny");
 
         edit(&fleet, "printf '[limits]\\nconnections = 99\\n' >>policy.toml")?;
-        fleet.root.shell("echo '# nobody' >deny && terraform apply")?;
+        fleet.root.shell("echo '# nobody' >deny")?;
+        expect_refusal(&fleet, &format!("would readmit {forgiven}"))?;
+        ensure!(fleet.root.apply(&["-var=overwrite_revocations=true"])?.contains("which readmits"));
         ensure!(
             !denied(&fleet)?.contains(&forgiven) && drift(&fleet)?.is_empty(),
             "the file may readmit, and overwrites a limit"
@@ -202,25 +204,21 @@ async fn an_apply_undoes_no_revocation_unless_it_is_told_to() -> anyhow::Result<
 
         edit(&fleet, &format!("echo {thief} >>default.deny"))?;
         fleet.root.set("config", &json!({ "log": { "filter": "debug" } }));
-        expect_refusal(&fleet, &format!("withdrawn by hand: {thief}. Make the same change"))?;
-        fleet.machines["fra-1"].run("rm /etc/causeway/declared-access.json")?;
-        expect_refusal(&fleet, "`overwrite_revocations`")?;
+        expect_refusal(
+            &fleet,
+            &format!("would readmit {thief}. Keep the removal in it, or set the variable `overwrite_revocations`"),
+        )?;
         ensure!(
             denied(&fleet)?.contains(&thief) && fleet.machines["fra-1"].run("grep debug /etc/causeway/causewayd.toml").is_err()
         );
-        ensure!(
-            fleet
-                .root
-                .apply(&["-var=overwrite_revocations=true"])?
-                .contains("fra-1: reload its configuration, without a restart")
-        );
+        ensure!(fleet.root.apply(&["-var=overwrite_revocations=true"])?.contains("reload fra-1 for log.filter"));
         ensure!(!denied(&fleet)?.contains(&thief));
         fleet.root.plan_is_empty(&[])
     })
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_is_short_and_an_apply_announces_what_it_does_over_one_login() -> anyhow::Result<()> {
+async fn a_plan_is_short_and_its_apply_takes_no_other_step() -> anyhow::Result<()> {
     Site::run(LIMIT, async |site| {
         let nodes = ["fra-1", "nyc-1", "sin-1"];
         let Some(mut fleet) = describe(site, &nodes)? else { return Ok(()) };
@@ -235,37 +233,38 @@ async fn a_plan_is_short_and_an_apply_announces_what_it_does_over_one_login() ->
              /usr/sbin/nft 'table inet t { chain c { type filter hook input priority 0; tcp dport 22 tcp flags == syn counter; }; }'",
         )?;
         fleet.root.apply(&[])?;
-        ensure!(hardened.run("/usr/sbin/nft list table inet t")?.contains("packets 2 "), "one login besides this one");
+        ensure!(
+            hardened.run("/usr/sbin/nft list table inet t")?.contains("packets 3 "),
+            "one login for the plan, one for the apply, and this one"
+        );
         let before = identities(&fleet)?;
 
         let build = fleet.root.dir().join("causewayd-next");
         other_build(&Programs::get()?.causewayd(), &build)?;
         next = release(fleet.root.dir(), &build)?;
         let reported = std::mem::replace(&mut next["version"], version);
-        for (name, value, key, announcement) in [
-            ("release", next, "release", "upgrade it from"),
-            (
-                "config",
-                json!({ "raft": { "settle_seconds": 3600 } }),
-                "raft.settle_seconds",
-                "restart it for raft.settle_seconds",
-            ),
-        ] {
+        for (name, value, step) in
+            [("release", next, "upgrade and restart"), ("config", json!({ "raft": { "settle_seconds": 3600 } }), "restart")]
+        {
             fleet.root.set(name, &value);
-            let plan = fleet.root.succeed(&["plan"])?;
-            let plan = plan.split("Changes to Outputs:").next().unwrap_or_default();
-            let is_short = plan.lines().count() < 60 && nodes.iter().all(|node| plan.matches(node).count() == 1);
-            ensure!(is_short && plan.matches(key).count() == nodes.len(), "{plan}");
-            let said = fleet.root.apply(&[])?;
-            ensure!(nodes.iter().all(|node| said.contains(&format!("{node}: {announcement}"))), "{said}");
+            let plan = fleet.root.succeed(&["plan", "-out=plan"])?;
+            ensure!(plan.lines().count() < 40 && nodes.iter().all(|node| plan.contains(&format!("\"{step} {node}"))), "{plan}");
+            fleet.root.succeed(&["apply", "plan"])?;
         }
         for (now, before) in identities(&fleet)?.iter().zip(&before) {
             ensure!(now[0] == before[0] && now[1] != before[1], "the same node in a new process");
         }
+        let events = fleet.machines["fra-1"].run("causeway -o json events")?;
+        ensure!(events.contains("via ssh") && !events.contains("\"uid 0\""), "each change names its author: {events}");
         ensure!(fleet.root.outputs()?["nodes"] == nodes.iter().map(|node| (*node, reported.clone())).collect::<Value>());
 
+        let mut hosts = variable(&fleet, "hosts")?;
+        hosts["nyc-1"]["config"] = json!({ "log": { "filter": "debug" } });
+        fleet.root.set("hosts", &hosts);
+        assert_eq!(drift(&fleet)?, "reload nyc-1 for log.filter = \"debug\"");
         fleet.machines["sin-1"].run("cp /usr/bin/causewayd /tmp && echo >>/tmp/causewayd && mv /tmp/causewayd /usr/bin")?;
-        ensure!(drift(&fleet)?.starts_with("sin-1: it runs another build"));
+        let refusal = fleet.root.succeed(&["apply", "plan"]).err().context("the outdated plan was applied")?.to_string();
+        ensure_order(&refusal, &["changed since the plan", "upgrade and restart sin-1"])?;
         Ok(())
     })
 }

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use causeway_proto::derpmap::DerpMap;
 use causeway_test_support::skip;
 use causeway_tests_integration::cluster::PROBES;
-use causeway_tests_integration::files::{copy_files, files_below};
+use causeway_tests_integration::files::files_below;
 use causeway_tests_integration::programs::{Programs, output_of, repository};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -24,28 +24,28 @@ pub(crate) struct Root {
     pub(crate) variables: BTreeMap<String, String>,
 }
 
+/// Copies `terraform/` with its links, but without what a developer's own runs have left there.
 fn copy_modules(dir: &Path) -> anyhow::Result<()> {
-    let is_read = |file: &Path| file.extension().is_some_and(|extension| extension == "tf" || extension == "tftpl");
-    let is_ours = |file: &Path| is_read(file) && !file.components().any(|part| part.as_os_str() == ".terraform");
-    copy_files(&repository().join("terraform"), &dir.join("terraform"), is_ours)?;
-    Ok(())
+    let excluded = [".terraform*", ".fleet", "*.tfstate*", "*.tfvars*", "mesh.key*", "*.md", "tests"];
+    let mut copy = Command::new("sh");
+    copy.args(["-c", r#"to=$1; shift; tar -c "$@" terraform | tar -x -C "$to""#, "sh"]).arg(dir);
+    output_of(copy.args(excluded.map(|pattern| format!("--exclude={pattern}"))).current_dir(repository())).map(drop)
 }
 
 impl Root {
     /// `None` where neither Terraform nor OpenTofu is installed.
     pub(crate) fn new(fleet: &'static str) -> anyhow::Result<Option<Self>> {
-        let installed = ["terraform", "tofu"].into_iter().find(|program| Command::new(program).arg("version").output().is_ok());
+        let preferred = if std::env::var("TERRAFORM").is_ok_and(|name| name == "tofu") { "tofu" } else { "terraform" };
+        let installed = [preferred, "tofu"].into_iter().find(|program| Command::new(program).arg("version").output().is_ok());
         let Some(terraform) = installed else {
             skip("neither terraform nor tofu is installed");
             return Ok(None);
         };
         let dir = tempfile::Builder::new().prefix("cwtf").tempdir()?;
         copy_modules(dir.path())?;
-        let cli = serde_json::json!({ "path": Programs::get()?.causeway() });
-        let variables = BTreeMap::from([("TF_VAR_cli".to_owned(), cli.to_string())]);
+        let variables = BTreeMap::from([("CAUSEWAY_CLI".to_owned(), Programs::get()?.causeway().display().to_string())]);
         let root = Self { terraform, fleet, dir, variables };
-        root.succeed(&["init"])?;
-        ensure!(!root.path().join(".terraform.lock.hcl").exists(), "nothing was to be downloaded");
+        ensure!(!root.succeed(&["init"])?.contains("registry."), "nothing was to be downloaded");
         Ok(Some(root))
     }
 
@@ -98,7 +98,7 @@ impl Root {
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.terraform);
         command
-            .arg(format!("-chdir={}", self.path().display()))
+            .current_dir(self.path())
             .args(arguments)
             .env("CHECKPOINT_DISABLE", "1")
             .env("TF_IN_AUTOMATION", "1")

@@ -161,7 +161,7 @@ async fn follow_the_page(site: Site) -> anyhow::Result<()> {
     let Some(mut fleet) = Fleet::new(site, &servers)? else { return Ok(()) };
     let release: Value = serde_json::from_str(&fleet.root.variables["TF_VAR_release"])?;
     // What the page has its reader write.
-    fleet.root.variables.retain(|name, _| ["TF_VAR_cli", "TF_VAR_ssh_key_file"].contains(&name.as_str()));
+    fleet.root.variables.retain(|name, _| ["CAUSEWAY_CLI", "TF_VAR_ssh_key_file"].contains(&name.as_str()));
     let page = std::fs::read_to_string(repository().join("docs/operations/terraform.md"))?;
     let mut printed = String::new();
     for block in blocks(&page, &[&servers[..], &["laptop"]].concat())? {
@@ -366,7 +366,7 @@ async fn only_a_silent_machine_counts_as_gone() -> anyhow::Result<()> {
             ensure!(fleet.installed()? == ["fra-1", "fra-2"]);
         }
         // Only the SSH port is closed.
-        expect("HostName 127.0.0.1", "CAUSEWAY_TEARDOWN=1 terraform destroy", &["still answers on port 8443"])?;
+        expect("HostName 127.0.0.1", "CAUSEWAY_TEARDOWN=1 terraform destroy", &["CAUSEWAY_GONE=fra-1"])?;
         let declared = format!("CAUSEWAY_GONE=nyc-1,fra-2 {}", remove(&right));
         expect("NoSuchOption yes", &declared, &["nothing was uninstalled", "succeeded"])?;
         let init = format!("causeway machine init --voters fra-1 --machines '[{}]'", describe("fra-1", &first, &key));

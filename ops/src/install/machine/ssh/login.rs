@@ -107,8 +107,9 @@ impl Login {
 
     /// The error of a connection to the server `name`, of which ssh has printed `messages`.
     pub(super) fn failure(&self, name: &str, messages: &str) -> Failure {
-        // A session whose shared connection breaks prints nothing.
-        let messages = if messages.is_empty() { "the connection was lost" } else { messages };
+        // A session whose shared connection breaks prints nothing but the remote command's progress.
+        let messages = messages.lines().filter(|line| !line.starts_with("causeway: ")).collect::<Vec<_>>().join("\n");
+        let messages = if messages.is_empty() { "the connection was lost" } else { &messages };
         Failure::Unreachable(match self.pinned {
             Some(_) => format!("{name}: SSH connection to {} failed: {}", self.destination, Pinned::without_banner(messages)),
             None => format!("{name}: SSH connection failed: {messages}"),

@@ -9,10 +9,9 @@ use causeway_secret_file::{atomic_file, input};
 use serde::{Deserialize, Serialize};
 
 use super::child::Child;
-use crate::publish::headscale::local::{CONFIG_DIR, Config};
+use crate::publish::headscale::local::{CONFIG_DIR, COPY_NAME, Config};
 
 pub(crate) const VERSION: u32 = 1;
-const COPY_NAME: &str = "causeway-derp.yaml";
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Settings {

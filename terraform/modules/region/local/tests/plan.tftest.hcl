@@ -4,8 +4,7 @@ variables {
   fleet    = { name = "test", domain = "relay.example.net", ports = { https = 10443, http = 10080, stun = 13478, internal = 17443 } }
   code     = "fra"
   region   = { derp_region_id = 901, title = "Frankfurt", target = "local", nodes = 2, voters = 1 }
-  settings = { state_dir = "/nowhere" }
-  cli      = { path = "causeway" }
+  settings = {}
   nodes = {
     "fra-1" = { region = "fra", ordinal = 1, derp_region_id = 901, fqdn = "fra-1.relay.example.net", voter = true, birth = { generation = 1 } }
     "fra-2" = { region = "fra", ordinal = 2, derp_region_id = 901, fqdn = "fra-2.relay.example.net", voter = false, birth = { generation = 1 } }
@@ -30,12 +29,12 @@ run "a_further_listener_is_configured_by_its_name" {
 
   variables {
     fleet    = { name = "test", domain = "relay.example.net", listeners = { operator = { port = 17444 } } }
-    settings = { state_dir = "/nowhere", set = ["log.filter=warn"] }
+    settings = { set = ["log.filter=warn"] }
   }
 
   assert {
-    condition     = jsonencode(jsondecode(module.node["fra-2"].config).set) == jsonencode(["operator.listen=\"127.90.1.12:17444\"", "log.filter=warn"])
-    error_message = "wrong configuration: ${module.node["fra-2"].config}"
+    condition     = jsonencode(local.configs["fra-2"].set) == jsonencode(["operator.listen=\"127.90.1.12:17444\"", "log.filter=warn"])
+    error_message = "wrong configuration: ${output.local["fra-2"].node}"
   }
 }
 
@@ -43,7 +42,7 @@ run "another_network_moves_the_addresses" {
   command = plan
 
   variables {
-    settings = { state_dir = "/nowhere", network = "127.91.0.0/16" }
+    settings = { network = "127.91.0.0/16" }
   }
 
   assert {
@@ -52,21 +51,11 @@ run "another_network_moves_the_addresses" {
   }
 }
 
-run "a_relative_state_dir_is_refused" {
-  command = plan
-
-  variables {
-    settings = { state_dir = "fleet" }
-  }
-
-  expect_failures = [var.settings]
-}
-
 run "a_network_outside_the_loopback_is_refused" {
   command = plan
 
   variables {
-    settings = { state_dir = "/nowhere", network = "10.90.0.0/16" }
+    settings = { network = "10.90.0.0/16" }
   }
 
   expect_failures = [var.settings]
@@ -76,7 +65,7 @@ run "a_network_of_another_size_is_refused" {
   command = plan
 
   variables {
-    settings = { state_dir = "/nowhere", network = "127.90.0.0/24" }
+    settings = { network = "127.90.0.0/24" }
   }
 
   expect_failures = [var.settings]
@@ -86,7 +75,7 @@ run "a_setting_without_a_value_is_refused" {
   command = plan
 
   variables {
-    settings = { state_dir = "/nowhere", set = ["log.filter"] }
+    settings = { set = ["log.filter"] }
   }
 
   expect_failures = [var.settings]

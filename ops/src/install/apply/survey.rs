@@ -1,0 +1,123 @@
+//! Finds the servers of a fleet, without changing anything: the declared ones, and those that only their inventory still lists.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use causeway_rpc::v1;
+use tokio::time::Instant;
+
+use super::inventory::Inventory;
+use super::ownership;
+use super::scope::{Scope, place_of};
+use super::server::{Server, Unreached, read_all};
+use crate::base::poll::{Polled, poll};
+use crate::install::machine::spec::Machine;
+use crate::operate::members::SILENCE_WAIT;
+
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The declared servers that are empty or this fleet's.
+    pub(super) servers: Vec<Server>,
+    /// The declared servers whose node belongs to another fleet, each with the reason.
+    pub(super) foreign: Vec<(Server, String)>,
+    pub(super) unreached: Vec<Unreached>,
+    /// This fleet's servers that are no longer declared.
+    pub(super) former: Vec<Server>,
+    pub(super) former_unreached: Vec<Unreached>,
+    /// The newest inventory among this fleet's declared servers.
+    pub(super) inventory: Option<Inventory>,
+}
+
+impl Survey {
+    pub(super) async fn take(scope: &Scope) -> Self {
+        let (declared, unreached) = read_all(scope.declared.iter().cloned()).await;
+        let objections: Vec<_> =
+            declared.iter().map(|server| ownership::objection(scope, server, &declared, &unreached)).collect();
+        let mut survey = Self { unreached, ..Self::default() };
+        for (server, objection) in declared.into_iter().zip(objections) {
+            match objection {
+                Some(why) => survey.foreign.push((server, why)),
+                None => survey.servers.push(server),
+            }
+        }
+        let copies = survey.servers.iter().filter(|server| holds_fleet(scope, server));
+        survey.inventory = copies.filter_map(|server| server.found.inventory.clone()).max_by_key(|copy| copy.serial);
+
+        // A recorded route leads to a declared server if the address matches, or if a declared server has the route's node and
+        // has merely changed its address. A stopped node does not count if the fleet still reaches a node of that name: it is
+        // only a leftover.
+        let holder = |name: &str| survey.servers.iter().find(|server| server.found.live_owner() == Some(name));
+        let is_declared = |route: &&Machine| {
+            scope.declared.iter().any(|(_, host)| host.is_at(route))
+                || holder(&route.name).is_some_and(|server| server.found.is_running || survey.witness_of(&route.name).is_none())
+        };
+        let routes = survey.inventory.iter().flat_map(|inventory| &inventory.servers).filter(|route| !is_declared(route));
+        let places = routes.map(|route| place_of(&scope.with_key(route))).chain(scope.undeclared.iter().cloned());
+        let (mut former, former_unreached) = read_all(places).await;
+        former.retain(|server| server.found.is_running || holder(&server.expected).is_none());
+        // Ignore a server that has been reinstalled or given to another fleet since the inventory was written.
+        former.retain(|server| {
+            holds_fleet(scope, server)
+                && server.name() == server.expected
+                && ownership::objection(scope, server, &survey.servers, &survey.unreached).is_none()
+        });
+        Self { former, former_unreached, ..survey }
+    }
+
+    /// Repeats [`Self::take`] while a dead node may still count as reachable, or an election may be under way.
+    pub(super) async fn take_settled(scope: &Scope) -> Self {
+        let began = Instant::now();
+        let Ok(survey) = poll::<_, Infallible>(RETRY_PAUSE, async || {
+            let survey = Self::take(scope).await;
+            let mut silent = survey.former_unreached.iter().chain(&survey.unreached);
+            let is_doubtful = silent.any(|server| survey.witness_of(&server.name).is_some())
+                || survey.all().filter_map(Server::fleet).any(|fleet| !fleet.quorum)
+                || !survey.foreign.is_empty()
+                || !survey.unaccounted(scope).is_empty();
+            Ok(Polled::pending_for(began, if is_doubtful { SILENCE_WAIT } else { Duration::ZERO }, Ok(survey)))
+        })
+        .await;
+        survey
+    }
+
+    /// This fleet's servers, declared or not, and the empty ones.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Server> {
+        self.servers.iter().chain(&self.former)
+    }
+
+    /// The fleet as one of its nodes sees it.
+    pub(super) fn fleet(&self) -> Option<&v1::ClusterStatus> {
+        self.all().find_map(Server::fleet)
+    }
+
+    /// The fleet's ID. Empty if no node runs.
+    pub(super) fn fleet_id(&self) -> &str {
+        self.fleet().map_or("", |fleet| &fleet.fleet_id)
+    }
+
+    /// The name of a node that reaches the node `name`.
+    pub(super) fn witness_of(&self, name: &str) -> Option<&str> {
+        // Also ask the nodes on unmarked `foreign` servers. If one node is unreachable only by SSH, the others of its fleet can
+        // be mistaken for another fleet.
+        let unmarked = self.foreign.iter().map(|(server, _)| server).filter(|server| server.found.inventory.is_none());
+        self.all().chain(unmarked).find(|server| server.heard().any(|member| member.name == name)).map(Server::name)
+    }
+
+    /// The fleet's running nodes to whose servers no route is known.
+    pub(super) fn unaccounted(&self, scope: &Scope) -> Vec<&v1::NodeRecord> {
+        // A cloud deletes its machines itself, and may do so after they were read.
+        if scope.declared.iter().all(|(_, host)| host.is_own()) {
+            return Vec::new();
+        }
+        let mut members = ownership::unaccounted(scope, &self.all().collect::<Vec<_>>(), &self.unreached);
+        members.retain(|member| self.former_unreached.iter().all(|server| server.name != member.name));
+        members
+    }
+}
+
+/// Whether an apply has installed a node on this server, or marked it. The server must have passed [`ownership::objection`].
+pub(super) fn holds_fleet(scope: &Scope, server: &Server) -> bool {
+    server.found.owner().is_some() || (server.found.is_empty() && ownership::is_marked(scope, server))
+}

@@ -1,1 +1,0 @@
-../../fleets/aws/outputs.tf

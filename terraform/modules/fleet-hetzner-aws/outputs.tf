@@ -1,1 +1,0 @@
-../../fleets/hetzner-aws/outputs.tf

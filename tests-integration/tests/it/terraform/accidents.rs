@@ -1,0 +1,84 @@
+//! A fleet is deleted, and a server is forgotten, only if the operator says so.
+
+use anyhow::{Context as _, ensure};
+use causeway_tests_integration::ssh::Site;
+use serde_json::json;
+
+use super::converge::{LIMIT, describe, expect_refusal, identities};
+use super::day_two::Target as _;
+use super::ssh::region;
+
+const RESOURCE: &str = "module.operate.causeway_fleet.this";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_teardown_deletes_a_fleet_and_a_lost_only_server_is_rebuilt() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1"])? else { return Ok(()) };
+        // Only the release on the server knows the keys, so the plan succeeds, and the creation fails.
+        fleet.root.set("config", &json!({ "limits": { "no_such_limit": 1 } }));
+        expect_refusal(&fleet, "no_such_limit")?;
+        fleet.root.set("config", &json!({}));
+        ensure!(fleet.root.apply(&[])?.contains("0 added, 1 changed, 0 destroyed"));
+        let before = identities(&fleet)?;
+
+        for command in [
+            "terraform destroy".to_owned(),
+            format!("terraform apply -replace={RESOURCE}"),
+            format!("terraform apply -replace={RESOURCE} -var take_over=true"),
+            format!("terraform taint {RESOURCE} && terraform apply"),
+        ] {
+            let refusal = fleet.root.shell(&command).err().with_context(|| format!("{command} has succeeded"))?.to_string();
+            ensure!(refusal.contains("moved {") && identities(&fleet)? == before, "{refusal}");
+        }
+        fleet.root.shell(&format!("terraform untaint {RESOURCE} && terraform apply"))?;
+        ensure!(identities(&fleet)? == before);
+
+        let refusal = fleet.root.apply(&["-var=ssh_key_file=/moved/key"]).err().context("it has logged in")?.to_string();
+        ensure!(refusal.contains("/moved/key") && !refusal.contains("give_up"), "{refusal}");
+
+        let wipe = "pkill -f 'here [s]upervise'; while pgrep -x causewayd; do sleep 0.1; done; rm -r /var/lib/causeway/*";
+        fleet.machines["fra-1"].run(wipe)?;
+        expect_refusal(&fleet, "fra-1 has lost its data")?;
+
+        let mut old = fleet.machines.remove("fra-1").context("fra-1")?;
+        fleet.provide("fra-1")?;
+        expect_refusal(&fleet, "`give_up`")?;
+        fleet.root.set("give_up", &json!(["fra-1"]));
+        expect_refusal(&fleet, "fra-1 is still installed")?;
+        old.kill()?;
+        let refusal = fleet.root.destroy(&[]).err().context("the destroy has succeeded")?.to_string();
+        ensure!(refusal.contains("CAUSEWAY_GONE=fra-1"), "{refusal}");
+        ensure!(fleet.root.apply(&[])?.contains("give up fra-1"));
+        fleet.root.plan_is_empty(&[])?;
+        fleet.root.destroy(&[])?;
+        fleet.is_clean()
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_moves_under_a_policy_and_a_dead_server_blocks_only_restarts_and_removals() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
+        fleet.root.apply(&[])?;
+        let old = fleet.machines.remove("nyc-1").context("nyc-1")?;
+        fleet.provide("nyc-1")?;
+        fleet.root.apply(&[])?;
+        ensure!(old.run("test -e /etc/causeway").is_err());
+
+        let mut dead = fleet.machines.remove("nyc-1").context("nyc-1")?;
+        dead.kill()?;
+        let before = identities(&fleet)?;
+
+        fleet.root.set("config", &json!({ "log": { "filter": "debug" } }));
+        expect_refusal(&fleet, "The other steps of the plan are done")?;
+        fleet.machines["fra-1"].run("grep debug /etc/causeway/causewayd.toml")?;
+        fleet.root.set("config", &json!({ "raft": { "settle_seconds": 3600 } }));
+        expect_refusal(&fleet, "no apply will restart fra-1")?;
+        ensure!(identities(&fleet)? == before);
+
+        fleet.root.set("regions", &json!({ "fra": region(901, 1, 1) }));
+        expect_refusal(&fleet, "add \"nyc-1\" to the variable `give_up`")?;
+        fleet.root.apply(&["-var", r#"give_up=["nyc-1"]"#])?;
+        fleet.root.plan_is_empty(&[])
+    })
+}
