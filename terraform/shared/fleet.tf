@@ -34,3 +34,9 @@ variable "overwrite_revocations" {
   type        = bool
   default     = false
 }
+
+variable "take_over" {
+  description = "Whether an apply may take the servers over from another Terraform state, as after losing the state. Set it for one apply, with `-var`."
+  type        = bool
+  default     = false
+}

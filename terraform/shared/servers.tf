@@ -12,12 +12,6 @@ variable "ssh_key_file" {
   default     = null
 }
 
-variable "take_over" {
-  description = "Whether an apply may take the servers over from another Terraform state, as after losing the state. Set it for one apply, with `-var`."
-  type        = bool
-  default     = false
-}
-
 variable "give_up" {
   description = "Nodes whose former servers are gone, so that an apply may forget them without uninstalling anything. Set it for one apply, with `-var`."
   type        = list(string)

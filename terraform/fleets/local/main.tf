@@ -81,6 +81,7 @@ module "operate" {
   watch         = var.watch
 
   overwrite_revocations = var.overwrite_revocations
+  take_over             = var.take_over
 }
 
 # In the state of an earlier release, this lives as long as the fleet.

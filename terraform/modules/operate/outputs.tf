@@ -9,7 +9,7 @@ output "status_file" {
 }
 
 output "served" {
-  description = "DERP map that the fleet served after the last apply that changed it: as JSON, as a tailnet policy fragment, and as YAML for Headscale."
+  description = "DERP map that the fleet served after the last apply: as JSON, as a tailnet policy fragment, and as YAML for Headscale."
   value = {
     derp_map_json    = try(local.served.json, null)
     tailscale_policy = try(jsonencode({ derpMap = jsondecode(local.served.json) }), null)
@@ -18,6 +18,6 @@ output "served" {
 }
 
 output "releases" {
-  description = "Release that each node ran after the last apply that changed one, by node name."
+  description = "Release that each node ran after the last apply, by node name."
   value       = causeway_fleet.this.releases
 }

@@ -270,7 +270,8 @@ async fn an_apply_that_was_killed_is_repaired_by_the_next_and_a_region_more_or_l
     apply.kill()?;
     apply.wait()?;
 
-    workspace.apply(&["-var", &two])?;
+    // Nothing tells the lost state from that of another checkout.
+    workspace.apply(&["-var", &two, "-var=take_over=true"])?;
     workspace.plan_is_empty(&["-var", &two])?;
     let before = workspace.running()?;
     ensure!(before.len() == 2, "both nodes run: {before:?}");

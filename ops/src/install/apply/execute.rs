@@ -253,17 +253,23 @@ impl<'a> Apply<'a> {
         })
     }
 
+    /// Gives a server without a running node its records and programs.
+    async fn equip(&self, task: &Task<'_>) -> Result<(), Failure> {
+        let host = &task.server.host;
+        if task.is_new() {
+            self.record(&**host).await?;
+        }
+        let has_release = self.observed.nodes.get(task.name()).is_some_and(|node| node.differences.programs == Comparison::Same);
+        match task.desired.release.as_ref().filter(|_| !has_release) {
+            Some(release) => host.install(release, false).await,
+            None => Ok(()),
+        }
+    }
+
     async fn start(&self, task: &Task<'_>) -> Result<(), Failure> {
         let host = &task.server.host;
         let started = async {
-            if task.is_new() {
-                self.record(&**host).await?;
-            }
-            let has_release =
-                self.observed.nodes.get(task.name()).is_some_and(|node| node.differences.programs == Comparison::Same);
-            if let Some(release) = task.desired.release.as_ref().filter(|_| !has_release) {
-                host.install(release, false).await?;
-            }
+            self.equip(task).await?;
             let mesh_key = task.existing().is_none_or(|found| found.key.is_none()).then(|| self.key.expose_hex());
             host.settle(&Wanted { mesh_key, ..self.wanted(task, self.desired.wait)? }).await?;
             host.store(PENDING, "").await
@@ -318,9 +324,9 @@ impl<'a> Apply<'a> {
         }
         let server =
             self.observed.survey.all().filter(|server| !server.found.is_empty()).find(is_meant).context("it is unknown")?;
-        // A new server that cannot be written to must not cost the old node.
+        // A node that moves keeps serving if its new server cannot take the programs.
         for task in self.plan.tasks.iter().filter(|task| task.name() == step.node && task.server.found.is_empty()) {
-            self.record(&*task.server.host).await?;
+            self.equip(task).await?;
         }
         let how = if let Action::Drain { successor } = step.action { Some(leaving(successor)) } else { None };
         server.host.remove(&step.node, how, self.settings).await?;
@@ -340,7 +346,7 @@ impl<'a> Apply<'a> {
         let fleet = Fleet::reach(&declared).await?;
         verify::wait_serving(&fleet.asked, self.desired.wait).await?;
         let mut operator = fleet.asked.first().context("no node runs")?.open(DEFAULT_TIMEOUT).await?;
-        verify::wait_certificates(&self.plan, &operator, self.desired).await?;
+        verify::wait_certificates(&self.plan, &mut operator, self.desired.wait).await?;
         verify::wait_probed(&self.plan, &mut operator).await
     }
 

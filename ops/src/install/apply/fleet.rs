@@ -16,6 +16,7 @@ use super::host::{Connection, Host};
 use super::scope::Place;
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
+use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT, Settings};
 use crate::install::machine::spec::Wanted;
 use crate::install::paths::ROSTER;
@@ -52,6 +53,12 @@ pub(crate) struct Status {
     pub derp_map: Value,
     /// The same map as YAML, for Headscale.
     pub headscale_yaml: String,
+}
+
+/// The map that the fleet serves. Null until there is one.
+pub(super) async fn served_map(operator: &mut Operator) -> Value {
+    let map = operator.get_derp_map(v1::GetDerpMapRequest::default()).await;
+    map.ok().and_then(|map| serde_json::from_str(&map.into_inner().json).ok()).unwrap_or_default()
 }
 
 impl Fleet {
@@ -92,9 +99,8 @@ impl Fleet {
         let mut derp_map = Value::Null;
         if let Some(node) = self.asked.first()
             && let Ok(mut operator) = node.open(DEFAULT_TIMEOUT).await
-            && let Ok(map) = operator.get_derp_map(v1::GetDerpMapRequest::default()).await
         {
-            derp_map = serde_json::from_str(&map.into_inner().json).unwrap_or_default();
+            derp_map = served_map(&mut operator).await;
         }
         Status {
             healthy: health.is_healthy(),

@@ -6,8 +6,10 @@ use anyhow::Context;
 use causeway_proto::key::MeshKey;
 use causeway_rpc::v1;
 use futures::future::join_all;
+use serde_json::Value;
 
 use super::desired::Desired;
+use super::fleet::served_map;
 use super::host::Differences;
 use super::inventory::{Inventory, Owner};
 use super::plan::{Plan, Task};
@@ -49,6 +51,7 @@ pub(super) struct Existing {
 pub(super) struct FleetSettings {
     pub(super) policy: Option<policy::Change>,
     pub(super) has_other_map: bool,
+    map: Value,
 }
 
 /// The Terraform state that has marked the declared servers last. A mark with the declared name comes first.
@@ -87,6 +90,12 @@ impl Observed {
         Ok(Self { survey, key, nodes, fleet, first_policy, link, failures })
     }
 
+    /// The DERP map that the fleet serves, and the release of each node. `None` without a quorum.
+    pub(crate) fn outputs(&self) -> Option<(String, BTreeMap<String, String>)> {
+        let records = self.survey.fleet()?.nodes.iter().filter_map(|summary| summary.node.clone());
+        Some((self.fleet.as_ref()?.map.to_string(), records.map(|record| (record.name, record.version)).collect()))
+    }
+
     /// Whether a declared server has a node, so that an apply continues the fleet there.
     pub(crate) fn has_fleet(&self) -> bool {
         self.survey.all().any(|server| !server.found.is_empty())
@@ -118,5 +127,5 @@ async fn existing(task: &Task<'_>) -> Result<Existing, Failure> {
 async fn fleet_settings(desired: &Desired, voter: &mut Operator) -> Result<FleetSettings, Failure> {
     let current = MapSettings::from_message(voter.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner());
     let has_other_map = desired.derp_map.as_ref().is_some_and(|wanted| current != MapSettings::from_message(wanted.to_message()));
-    Ok(FleetSettings { policy: policy::compare(desired, voter).await?, has_other_map })
+    Ok(FleetSettings { policy: policy::compare(desired, voter).await?, has_other_map, map: served_map(voter).await })
 }

@@ -146,7 +146,12 @@ impl<'a> Plan<'a> {
 
     /// Whether no fleet is left. Stopped nodes may still be one, which only shows once they run.
     pub(super) fn forms_fleet(&self) -> bool {
-        self.survey.fleet().is_none() && !self.tasks(&[State::Start]).any(|task| task.server.found.has_data)
+        self.survey.fleet().is_none() && self.resuming().next().is_none()
+    }
+
+    /// The servers whose stopped node starts again with its data.
+    fn resuming(&self) -> impl Iterator<Item = &'a Server> {
+        self.tasks(&[State::Start]).map(|task| task.server).filter(|server| server.found.has_data)
     }
 
     /// Reports a problem if a new fleet would take the place of one whose machines have lost only their data.
@@ -223,7 +228,7 @@ impl<'a> Plan<'a> {
 
     fn is_lost(&self, member: &v1::NodeSummary) -> bool {
         let running = self.survey.all().filter(|server| server.fleet().is_some());
-        let mut live = running.chain(self.tasks(&[State::Start]).map(|task| task.server)).map(Server::name).chain(self.absent());
+        let mut live = running.chain(self.resuming()).map(Server::name).chain(self.absent());
         !member.heard && !live.any(|name| member.node.as_ref().is_some_and(|record| record.name == name))
     }
 

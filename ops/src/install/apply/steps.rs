@@ -1,5 +1,7 @@
 //! Turns the declared and the observed fleet into the ordered steps of an apply. No I/O.
 
+use causeway_rpc::v1;
+
 use super::desired::Desired;
 use super::found::Found;
 use super::host::programs::Comparison;
@@ -10,7 +12,7 @@ use super::plan::{Plan, State, Task};
 use super::policy::OVERRIDE;
 use super::server::Server;
 use super::step::{Action, Step};
-use super::{admission, membership};
+use super::{admission, membership, verify};
 
 /// What an apply does, and what it cannot do.
 #[derive(Debug, Default)]
@@ -21,7 +23,7 @@ pub(crate) struct Steps {
     pub(crate) refusals: Vec<String>,
     /// What is wrong although no step repairs it, and the steps that must wait for that. The apply fails after its steps.
     pub(crate) problems: Vec<String>,
-    /// What `causeway status` reports as a failure. The apply waits for it to end.
+    /// What `causeway status` reports as a failure, and the missing certificates. The apply waits for these.
     pub(crate) faults: Vec<String>,
     pub(crate) warnings: Vec<String>,
 }
@@ -33,6 +35,7 @@ impl Steps {
         steps.problems.extend(plan.unreached.iter().chain(&observed.failures).chain(&observed.link.problems).cloned());
         steps.refusals.extend(observed.link.refusal.clone());
         steps.refusals.extend(plan.tasks.iter().filter_map(|task| admission::undone_edit(desired, task, &observed.survey)));
+        steps.warnings.extend(plan.tasks.iter().filter_map(verify::unused_acme));
         let mut builder = Builder { desired, observed, plan: &plan, steps, members: Vec::new(), voters: Vec::new() };
         builder.add_current_policy();
         builder.check_configurations();
@@ -41,7 +44,9 @@ impl Steps {
         }
         let mut steps = builder.steps;
         if steps.list.is_empty() && steps.problems.is_empty() && steps.refusals.is_empty() {
-            steps.faults = observed.survey.fleet().map(|fleet| fleet.problems.clone()).unwrap_or_default();
+            let faults =
+                |fleet: &v1::ClusterStatus| [fleet.problems.clone(), verify::missing_certificates(&plan, fleet)].concat();
+            steps.faults = observed.survey.fleet().map(faults).unwrap_or_default();
         }
         steps
     }
@@ -126,8 +131,9 @@ impl<'a> Builder<'a> {
         rotation.iter().filter(|_| keys.is_split).for_each(|step| self.add(step.clone()));
         // Until a lost member is evicted, it keeps the other nodes from getting the lease that they need to restart.
         let running = plan.tasks.iter().filter(|task| task.state != State::Replace && (!task.is_new() || self.may_install(task)));
-        let joining: Vec<&str> = running.map(Task::name).filter(|name| !self.members.contains(name)).collect();
         let evicted = plan.lost_members();
+        let is_outside = |name: &&str| !self.members.contains(name) || evicted.contains(name);
+        let joining: Vec<&str> = running.map(Task::name).filter(is_outside).collect();
         let is_early =
             |existing: &Existing| existing.differences.refusal.is_none() && (has_quorum || observed.first_policy.is_none());
         if fleet.is_some() && !evicted.is_empty() {

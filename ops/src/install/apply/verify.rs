@@ -7,7 +7,6 @@ use causeway_proto::checks::Code;
 use causeway_rpc::v1;
 use tokio::time::Instant;
 
-use super::desired::Desired;
 use super::plan::{Plan, Task};
 use crate::base::failure::Failure;
 use crate::base::output::{note, one_line};
@@ -71,39 +70,45 @@ pub(super) async fn wait_serving(nodes: &[Asked], wait: Duration) -> Result<(), 
     wait_for("the declared nodes to serve, before any is removed", wait, missing).await
 }
 
-/// Waits until each node that uses ACME has its certificate. Health does not show this, because a running node serves its
+/// The host name for which a node orders a certificate. `None` if it orders none.
+fn acme_name(task: &Task<'_>) -> Option<String> {
+    let config = task.final_config();
+    config.contains(key::TLS_ACME.name).then(|| config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default())
+}
+
+/// A warning if `acme` is declared, but does not apply to this node.
+pub(super) fn unused_acme(task: &Task<'_>) -> Option<String> {
+    let remedy = "To apply `acme` to it, increment its `generation`";
+    (task.desired.wanted.config["tls"]["acme"].is_object() && acme_name(task).is_none())
+        .then(|| format!("{} was adopted, so it keeps its certificate and orders none. {remedy}", task.name()))
+}
+
+/// A sentence for each node that lacks its certificate from ACME. Health does not show this, because a running node serves its
 /// previous certificate until then.
-pub(super) async fn wait_certificates(plan: &Plan<'_>, operator: &Operator, desired: &Desired) -> Result<(), Failure> {
-    let mut host_names = Vec::new();
-    for task in &plan.tasks {
-        let config = task.final_config();
-        if config.contains(key::TLS_ACME.name) {
-            host_names.push((task.name(), config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default()));
-        } else if task.desired.wanted.config["tls"]["acme"].is_object() {
-            note(&format!(
-                "warning: {} was adopted, so it keeps its certificate and orders none. To apply `acme` to it, increment its `generation`",
-                task.name()
-            ));
+pub(super) fn missing_certificates(plan: &Plan<'_>, fleet: &v1::ClusterStatus) -> Vec<String> {
+    let missing = |task: &Task<'_>| {
+        let (name, host_name) = (task.name(), acme_name(task)?);
+        let records = fleet.nodes.iter().filter_map(|summary| summary.node.as_ref());
+        let mut entries = records.filter(|record| record.name == name).filter_map(|record| record.relay.as_ref());
+        if entries.any(|entry| entry.host_name.eq_ignore_ascii_case(&host_name) && !entry.cert_name.starts_with("sha256-raw:")) {
+            return None;
         }
-    }
-    let missing = async || {
-        let health = match Summary::of_node(&mut operator.clone()).await {
-            Ok(health) => health,
-            Err(status) => return vec![Failure::from(status).to_string()],
-        };
-        let has_certificate = |name: &str, host_name: &str| {
-            let mut entries = health.members().filter(|record| record.name == name).filter_map(|record| record.relay.as_ref());
-            entries.any(|entry| entry.host_name.eq_ignore_ascii_case(host_name) && !entry.cert_name.starts_with("sha256-raw:"))
-        };
-        let waiting = host_names.iter().filter(|(name, host_name)| !has_certificate(name, host_name));
-        let describe = |(name, host_name): &(&str, String)| {
-            let finding =
-                health.findings.iter().find(|found| found.node == *name && found.code == Code::EntryPostponed.entry().name);
-            finding.map_or_else(|| format!("{name} has none for {host_name} yet"), |finding| one_line(&finding.message))
-        };
-        waiting.map(describe).collect()
+        let mut findings = fleet.health.iter().flat_map(|health| &health.findings);
+        let finding = findings.find(|found| found.node == name && found.code == Code::EntryPostponed.entry().name);
+        Some(
+            finding
+                .map_or_else(|| format!("{name} has no certificate for {host_name} yet"), |finding| one_line(&finding.message)),
+        )
     };
-    if host_names.is_empty() { Ok(()) } else { wait_for("certificates from ACME", desired.wait, missing).await }
+    plan.tasks.iter().filter_map(missing).collect()
+}
+
+pub(super) async fn wait_certificates(plan: &Plan<'_>, operator: &mut Operator, wait: Duration) -> Result<(), Failure> {
+    let missing = async || match operator.cluster_status().await {
+        Ok(fleet) => missing_certificates(plan, &fleet),
+        Err(status) => vec![Failure::from(status).to_string()],
+    };
+    wait_for("certificates from ACME", wait, missing).await
 }
 
 /// Waits briefly until every node has been probed. Health does not show this: a fleet counts as healthy before the first probe,

@@ -234,14 +234,15 @@ impl<'a> Ssh<'a> {
                 drop(pipe.write_all(text.as_bytes()).await);
             }
         };
-        let (ended, ()) = tokio::join!(running.wait_with_output(), writing);
+        let errors = output::read_errors(self.name, running.stderr.take().context("ssh")?);
+        let (ended, stderr, ()) = tokio::join!(running.wait_with_output(), errors, writing);
         let ended = ended.context("ssh")?;
         let name = self.name;
-        let said = output::errors(&ended.stderr);
+        let said = output::errors(&stderr);
         let printed = output::after_marker(&ended.stdout);
         match ended.status.code() {
             Some(code) if code != NO_WAY && printed.is_none() => {
-                Err(anyhow!(output::not_started(name, &ended.stdout, &ended.stderr)).into())
+                Err(anyhow!(output::not_started(name, &ended.stdout, &stderr)).into())
             }
             Some(0) => Ok(printed),
             Some(NO_PROGRAM) => Ok(None),

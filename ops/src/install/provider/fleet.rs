@@ -36,6 +36,8 @@ pub(super) struct Proposal {
     warnings: Vec<String>,
     changes_map: bool,
     changes_releases: bool,
+    /// See [`Observed::outputs`]. The state has older ones after an apply that has failed.
+    outputs: Option<(String, BTreeMap<String, String>)>,
     /// Whether the steps include the policy, which no refusal delays.
     has_policy: bool,
     marked_by: Option<Owner>,
@@ -43,7 +45,6 @@ pub(super) struct Proposal {
     give_up: Vec<String>,
     /// The declared servers, if the steps form a new fleet on them.
     empty_servers: Option<Vec<Machine>>,
-    is_local: bool,
 }
 
 impl Proposal {
@@ -57,19 +58,19 @@ impl Proposal {
             warnings: steps.warnings.clone(),
             changes_map: steps.list.iter().any(Step::changes_map),
             changes_releases: has(Action::Upgrade),
+            outputs: observed.outputs(),
             has_policy: has(Action::ApplyPolicy),
             marked_by,
             take_over: desired.take_over,
             give_up: desired.give_up.clone(),
             empty_servers: (!observed.has_fleet() && steps.refusals.is_empty())
                 .then(|| observed.reached().map(Machine::without_key).collect()),
-            is_local: desired.state_dir.is_some(),
         }
     }
 
-    /// Whether the servers belong to another state. A directory belongs to whoever names it.
+    /// Whether the servers belong to another state.
     fn is_foreign(&self, state: &State) -> bool {
-        !self.is_local && self.marked_by.as_ref().is_some_and(|owner| owner.state.as_ref() != Some(&state.id))
+        self.marked_by.as_ref().is_some_and(|owner| owner.state.as_ref() != Some(&state.id))
     }
 
     /// The servers of `state` that a new fleet would lose track of.
@@ -84,7 +85,7 @@ impl Proposal {
         if let Some(Owner { name, .. }) = self.marked_by.as_ref().filter(|_| self.is_foreign(state)) {
             if *name != self.name {
                 return Some(format!(
-                    "the servers belong to the fleet {name:?}: correct `hosts`. If this is that fleet with a new state, apply once under its \
+                    "the servers belong to the fleet {name:?}: correct `hosts`, or `state_dir` on this machine. If this is that fleet with a new state, apply once under its \
                      old name"
                 ));
             }
@@ -185,10 +186,13 @@ pub(super) fn plan(prior: Value, config: Value) -> Answer {
             planned["problems"] =
                 json!([proposal.refusals, proposal.problems].concat().iter().flat_map(|text| text.lines()).collect::<Vec<_>>());
             answer.warnings.extend(proposal.warnings);
-            let is_outdated = proposal.changes_map || state.served.is_empty();
-            unknowns.extend((planned != prior || is_outdated).then_some("servers"));
-            unknowns.extend(is_outdated.then_some("served"));
-            unknowns.extend((is_outdated || proposal.changes_releases).then_some("releases"));
+            let (map, releases) = proposal.outputs.unzip();
+            let has_old_map =
+                proposal.changes_map || state.served.get("json").is_none_or(|old| map.is_some_and(|map| map != *old));
+            let has_old_releases = has_old_map || proposal.changes_releases || releases.is_some_and(|now| now != state.releases);
+            unknowns.extend((planned != prior || has_old_releases).then_some("servers"));
+            unknowns.extend(has_old_map.then_some("served"));
+            unknowns.extend(has_old_releases.then_some("releases"));
         }
     }
     unknowns.into_iter().for_each(|name| planned[name] = unknown());

@@ -23,7 +23,7 @@ pub(super) struct State {
     pub(super) failure: String,
     /// The JSON of [`Kept`].
     pub(super) servers: String,
-    /// The DERP map that the fleet served after the last change to it, as JSON and YAML.
+    /// The DERP map that the fleet served after the last apply, as JSON and YAML.
     pub(super) served: BTreeMap<String, String>,
     pub(super) releases: BTreeMap<String, String>,
     /// Write-only, and so always null.

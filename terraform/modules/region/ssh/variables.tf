@@ -88,7 +88,8 @@ variable "settings" {
   }
 
   validation {
-    condition     = can(regex("^[0-9a-f]{64}$", var.settings.release.sha256))
+    # It is null in a destroy without the file.
+    condition     = var.settings.release.sha256 == null || can(regex("^[0-9a-f]{64}$", var.settings.release.sha256))
     error_message = "settings.release.sha256 must be 64 hex digits, as printed by `sha256sum`."
   }
 }

@@ -1,6 +1,7 @@
 //! A fleet is deleted, and a server is forgotten, only if the operator says so.
 
 use anyhow::{Context as _, ensure};
+use causeway_proto::id::RegionId;
 use causeway_tests_integration::ssh::Site;
 use serde_json::json;
 
@@ -50,6 +51,7 @@ async fn only_a_teardown_deletes_a_fleet_and_a_lost_only_server_is_rebuilt() -> 
         ensure!(refusal.contains("CAUSEWAY_GONE=fra-1"), "{refusal}");
         ensure!(fleet.root.apply(&[])?.contains("give up fra-1"));
         fleet.root.plan_is_empty(&[])?;
+        fleet.root.set("release", &json!({ "source": "deleted/causeway_*_amd64.deb" }));
         fleet.root.destroy(&[])?;
         fleet.is_clean()
     })
@@ -62,8 +64,10 @@ async fn a_node_moves_under_a_policy_and_a_dead_server_blocks_only_restarts_and_
         fleet.root.apply(&[])?;
         let old = fleet.machines.remove("nyc-1").context("nyc-1")?;
         fleet.provide("nyc-1")?;
-        fleet.root.apply(&[])?;
+        // As if Terraform had been killed after its last step.
+        fleet.root.shell("cp terraform.tfstate earlier && terraform apply && mv earlier terraform.tfstate && terraform apply")?;
         ensure!(old.run("test -e /etc/causeway").is_err());
+        ensure!(fleet.root.derp_map()?.regions[&RegionId(902)].nodes[0].ipv4 == fleet.machines["nyc-1"].address.to_string());
 
         let mut dead = fleet.machines.remove("nyc-1").context("nyc-1")?;
         dead.kill()?;

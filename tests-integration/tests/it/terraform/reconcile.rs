@@ -278,6 +278,7 @@ async fn an_apply_fails_while_a_running_node_lacks_the_declared_certificate() ->
         fleet.root.set("acme", &json!({ "directory": "https://127.0.0.1:14000/dir" }));
         fleet.root.set("wait", &json!("30s"));
         expect_refusal(&fleet, "for certificates from ACME")?;
+        ensure!(drift(&fleet)?.contains("fra-1"), "the next plan is empty");
         fleet.root.variables.retain(|name, _| !["TF_VAR_acme", "TF_VAR_wait"].contains(&name.as_str()));
         fleet.root.apply(&[]).map(drop)
     })

@@ -9,18 +9,22 @@ use crate::install::paths::RELEASE_RECORD;
 use crate::operate::release::Release;
 use crate::operate::rollout;
 
-/// Defines `digest DIR`, which prints one digest of both programs.
-const DIGEST: &str = r#"digest() { cat "$1/causewayd" "$1/causeway" 2>/dev/null | sha256sum | cut -d' ' -f1; }"#;
+/// Defines `digest DIR`, which prints one digest of both programs, and `stamp`, which changes with any write to the installed ones.
+const DIGEST: &str = r#"
+digest() { cat "$1/causewayd" "$1/causeway" 2>/dev/null | sha256sum | cut -d' ' -f1; }
+stamp() { stat -Lc '%i %s %z' /usr/bin/causewayd /usr/bin/causeway 2>&1 || true; }
+"#;
 /// Prints the fields of [`Programs`], one per line.
 const READ: &str = r#"
 echo "$(/usr/bin/causewayd --version 2>/dev/null)"
-digest /usr/bin
+if [ "$(stamp)" = "$(cat "$1.stamp" 2>/dev/null)" ] && [ -s "$1" ]; then cut -d' ' -f2 "$1"; else digest /usr/bin; fi
 echo "$(cat "$1" 2>/dev/null)"
 for comm in $(grep -lsx causewayd /proc/[0-9]*/comm); do
     [ "$(readlink "${comm%comm}exe")" != '/usr/bin/causewayd (deleted)' ] || cmp -s "${comm%comm}exe" /usr/bin/causewayd || echo stale
 done
 "#;
-const RECORD: &str = r#"mkdir -p "${1%/*}"; rm -f "$1"; set -C; echo "$2 $(digest /usr/bin)" >"$1""#;
+const RECORD: &str =
+    r#"mkdir -p "${1%/*}"; rm -f "$1" "$1.stamp"; set -C; echo "$2 $(digest /usr/bin)" >"$1"; stamp >"$1.stamp""#;
 
 pub(crate) struct Programs {
     version: String,

@@ -1,12 +1,17 @@
 //! Separates the output of a remote command from whatever the login shell prints first.
 
+use std::time::Duration;
+
 use anyhow::anyhow;
 use causeway_proto::text::{abridged, one_line};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+
+use crate::base::output::note;
 
 /// Printed just before the remote command starts. All output up to the end of its line comes from the login shell.
 pub(super) const MARKER: &str = "causeway-output-follows";
 const GREETING_LEN_MAX: usize = 1 << 20;
+const NOTE_DELAY: Duration = Duration::from_secs(3);
 
 /// The line for the remote shell. It prints the marker on both outputs, and then runs `arguments`.
 pub(super) fn marked(arguments: &[&str]) -> anyhow::Result<String> {
@@ -22,6 +27,21 @@ pub(super) fn after_marker(output: &[u8]) -> Option<String> {
 /// The command's error messages, or those of ssh if it has not started.
 pub(super) fn errors(stderr: &[u8]) -> String {
     after_marker(stderr).unwrap_or_else(|| String::from_utf8_lossy(stderr).into_owned()).trim().replace('\r', "")
+}
+
+/// Reads the standard error of a session with the server `name`. Repeats a note after which the command waits, to show why.
+pub(super) async fn read_errors(name: &str, stderr: impl AsyncRead + Unpin) -> Vec<u8> {
+    let (mut lines, mut all, mut last) = (BufReader::new(stderr).split(b'\n'), Vec::new(), None);
+    loop {
+        match tokio::time::timeout(NOTE_DELAY, lines.next_segment()).await {
+            Ok(Ok(Some(line))) => {
+                last = String::from_utf8_lossy(&line).strip_prefix("causeway: ").map(str::to_owned);
+                all.extend(line.into_iter().chain([b'\n']));
+            }
+            Ok(_) => return all,
+            Err(_) => last.take().into_iter().for_each(|text| note(&format!("on {name}: {text}"))),
+        }
+    }
 }
 
 /// Describes a session in which the server ran something else, such as a forced command.
