@@ -1,4 +1,5 @@
-# The types of the variables that all roots share. Terraform fills in their defaults, and drops unknown attributes.
+# The attributes of the roots' variables. An entry of `regions` or `hosts` may also have `config` and `release`.
+# The parent module refuses any other attribute.
 
 variable "fleet" {
   type = object({
