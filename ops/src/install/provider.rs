@@ -58,7 +58,7 @@ impl Causeway {
             notes.take().into_iter().partition(|note| note.starts_with("warning: "));
         let result = result.map_err(|failure| match &progress[progress.len().saturating_sub(NOTES_SHOWN)..] {
             [] => failure.to_string(),
-            last => format!("{failure}\n\nProgress until then:\n  {}", last.join("\n  ")),
+            last => format!("{failure}\n\nIt had begun:\n  {}", last.join("\n  ")),
         });
         (result, warnings.iter().map(|note| note.trim_start_matches("warning: ").to_owned()).collect())
     }

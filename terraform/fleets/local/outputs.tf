@@ -11,6 +11,7 @@ output "ca_file" {
 output "listeners" {
   description = "Port and protocol of each node listener, by name."
   value       = module.topology.listeners
+  depends_on  = [module.operate]
 }
 
 output "operator_sockets" {

@@ -21,6 +21,7 @@ output "nodes" {
 output "listeners" {
   description = "Port and protocol of each node listener, by name. Open these in your firewall; open the mesh port only between nodes."
   value       = module.topology.listeners
+  depends_on  = [module.operate]
 }
 
 output "status_file" {

@@ -321,6 +321,8 @@ async fn the_map_is_made_as_the_variable_says() -> anyhow::Result<()> {
     let scores = map.home_params.and_then(|params| params.region_score).context("scores")?;
     assert_eq!(scores.into_iter().collect::<Vec<_>>(), [(RegionId(901), 0.8)]);
     let pids = workspace.running()?;
+    let moved = workspace.apply(&["-var=state_dir=elsewhere"]).err().context("the fleet was forgotten")?.to_string();
+    ensure!(moved.contains("the fleet is in"), "{moved}");
 
     let plain = with("{}");
     let plain = plain.each_ref().map(String::as_str);

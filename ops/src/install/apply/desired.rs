@@ -168,6 +168,7 @@ impl Desired {
             state_dir: self.state_dir.clone(),
             status_file: self.status_file.clone(),
             is_confirmed: true,
+            ..Kept::default()
         }
     }
 

@@ -53,7 +53,7 @@ pub(crate) async fn run(kept: &Kept, settings: &Settings) -> Result<Vec<String>,
     }
     let mut removed = Vec::new();
     // Clean the declared servers last, because only their inventory records how to reach the servers that are no longer declared.
-    for servers in [&survey.former, &survey.servers] {
+    for servers in [&survey.unused, &survey.former, &survey.servers] {
         let servers = servers.iter().filter(|server| !server.host.is_in_cloud());
         for outcome in join_all(servers.map(|server| clean(&scope, server, settings))).await {
             removed.extend(outcome?);

@@ -218,6 +218,12 @@ impl<'a> Apply<'a> {
                 link::wait_served(desired, &mut voter).await?;
             }
             Action::Drain { .. } | Action::Uninstall => self.remove(step).await?,
+            Action::Clean => {
+                for server in self.observed.survey.unused.iter().filter(|server| step.concerns(server)) {
+                    server.host.remove(&step.node, None, self.settings).await?;
+                    server.host.tidy().await;
+                }
+            }
             // The next steps evict its node, and forget its route.
             Action::GiveUp => {}
             Action::Unlink => {
@@ -317,7 +323,7 @@ impl<'a> Apply<'a> {
     }
 
     async fn remove(&mut self, step: &Step) -> Result<(), Failure> {
-        let is_meant = |server: &&Server| server.name() == step.node && server.host.address() == step.address;
+        let is_meant = |server: &&Server| step.concerns(server);
         let is_retiring = self.plan.retiring.iter().any(is_meant);
         if is_retiring {
             self.wait_serving().await?;

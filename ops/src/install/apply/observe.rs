@@ -105,14 +105,26 @@ impl Observed {
     /// new one may be mistyped.
     pub(crate) fn servers(&self, desired: &Desired, before: &Kept) -> Kept {
         let is_silent = |route: &&Machine| self.survey.unreached.iter().any(|server| server.name == route.name);
-        let machines = self.reached().chain(before.machines.iter().filter(is_silent)).cloned().collect();
+        let reached = self.survey.servers.iter().filter_map(|server| server.host.machine());
+        let machines = reached.chain(before.machines.iter().filter(is_silent)).cloned().collect();
         let link = if self.link.problems.is_empty() { desired.link_machine() } else { before.link.as_ref() };
         Kept { machines, link: link.cloned(), ..desired.kept() }
     }
 
-    /// The declared servers that have answered.
-    pub(crate) fn reached(&self) -> impl Iterator<Item = &Machine> {
-        self.survey.servers.iter().filter_map(|server| server.host.machine())
+    /// The fleet that the steps act on, with every server that they account for.
+    pub(crate) fn covered(&self, desired: &Desired) -> Kept {
+        let former = self
+            .survey
+            .former
+            .iter()
+            .map(|server| &server.host)
+            .chain(self.survey.former_unreached.iter().map(|server| &server.host));
+        let machines = desired.nodes.iter().map(|node| &node.host).chain(former).filter_map(|host| host.machine());
+        Kept {
+            fleet_id: self.survey.fleet_id().to_owned(),
+            machines: machines.map(Machine::without_key).collect(),
+            ..desired.kept()
+        }
     }
 }
 

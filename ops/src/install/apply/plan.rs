@@ -150,7 +150,7 @@ impl<'a> Plan<'a> {
     }
 
     /// The servers whose stopped node starts again with its data.
-    fn resuming(&self) -> impl Iterator<Item = &'a Server> {
+    pub(super) fn resuming(&self) -> impl Iterator<Item = &'a Server> {
         self.tasks(&[State::Start]).map(|task| task.server).filter(|server| server.found.has_data)
     }
 

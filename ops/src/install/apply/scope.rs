@@ -19,6 +19,8 @@ pub(crate) type Place = (String, Rc<dyn Host>);
 pub(crate) struct Kept {
     pub(crate) name: String,
     pub(crate) state: Option<String>,
+    /// Empty if it is not known.
+    pub(crate) fleet_id: String,
     pub(crate) machines: Vec<Machine>,
     pub(crate) seeds: Vec<String>,
     /// Headscale's server.

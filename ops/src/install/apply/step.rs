@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::server::Server;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
     ApplyPolicy,
@@ -31,6 +33,8 @@ pub(crate) enum Action {
     },
     /// Uninstalls a stopped node.
     Uninstall,
+    /// Removes the programs and records from a server that has no node.
+    Clean,
     /// Forgets a server that does not answer.
     GiveUp,
     Unlink,
@@ -66,6 +70,10 @@ impl Step {
 
     pub(crate) fn giving_up(node: &str, address: &str) -> Self {
         Self::new(Action::GiveUp, node, address, "")
+    }
+
+    pub(super) fn concerns(&self, server: &Server) -> bool {
+        server.name() == self.node && server.host.address() == self.address
     }
 
     /// Whether an apply may take this step, given the `lines` of the plan that was approved.
@@ -121,6 +129,7 @@ impl fmt::Display for Step {
             Action::AwaitMap => write!(f, "wait for Headscale, which restarts for each change of the DERP map"),
             Action::Drain { .. } => write!(f, "{DRAIN}{node} on {address}"),
             Action::Uninstall => write!(f, "{UNINSTALL}{node} on {address}"),
+            Action::Clean => write!(f, "remove from {address} what was prepared for {node}"),
             Action::GiveUp => write!(f, "{GIVE_UP}{node} on {address}, where nothing is uninstalled"),
             Action::Unlink => write!(f, "{UNLINK}{address}, which restarts it"),
         }

@@ -71,14 +71,22 @@ impl<'a> Builder<'a> {
         self.plan.tasks.iter().filter_map(|task| Some((task, self.observed.nodes.get(task.name())?))).collect()
     }
 
+    /// Whether a server that does not answer leaves the fleet without a voter that has a quorum.
+    fn lacks_voter(&self) -> bool {
+        self.observed.fleet.is_none() && !self.plan.unreached.is_empty() && self.plan.resuming().next().is_none()
+    }
+
     /// Adds a step, or reports it if it must wait for a server that does not answer.
     fn add(&mut self, step: Step) {
-        use Action::{Drain, Form, GiveUp, Restart, Rotate, Uninstall, Unlink, Upgrade};
+        use Action::{
+            ApplyPolicy, AwaitMap, Drain, Form, GiveUp, Link, Members, Restart, Rotate, SetMap, Uninstall, Unlink, Upgrade,
+        };
         let is_blocked = match step.action {
             // Nothing is removed until all that is declared serves.
             Form | Rotate | Drain { .. } | Uninstall | GiveUp | Unlink => !self.plan.unreached.is_empty(),
             // The fleet grants no maintenance lease while a member is down.
             Restart | Upgrade => self.plan.has_silent_member(),
+            ApplyPolicy | Members | SetMap | Link | AwaitMap => self.lacks_voter(),
             _ => false,
         };
         if is_blocked {
@@ -119,7 +127,13 @@ impl<'a> Builder<'a> {
         let (plan, observed) = (self.plan, self.observed);
         let (fleet, has_quorum) = (observed.survey.fleet(), observed.fleet.is_some());
         (self.members, self.voters) = plan.members_and_voters();
+        if self.lacks_voter() {
+            self.steps
+                .problems
+                .push("no voter with a quorum answers. If the voters are gone, run `causeway raft recover` on a node".to_owned());
+        }
         let inventory = plan.inventory(self.desired, &observed.link.former);
+        observed.survey.unused.iter().for_each(|server| self.add_for(Action::Clean, server, server.name(), ""));
         self.add_records(&inventory, keys);
         self.add_repairs();
         let installs: Vec<&Task<'_>> = plan.tasks(&[State::Install]).collect();
@@ -305,5 +319,26 @@ impl<'a> Builder<'a> {
         if is_linked && after_link.into_iter().any(Step::changes_map) {
             self.add(Step::of_fleet(Action::AwaitMap, ""));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::desired::tests::desired;
+    use super::super::server::Unreached;
+    use super::super::server::tests::{empty, running};
+    use super::super::survey::Survey;
+    use super::*;
+    use crate::base::failure::Failure;
+
+    #[test]
+    fn no_policy_is_promised_while_the_only_voter_does_not_answer() {
+        let unreached =
+            Unreached { name: "a-1".to_owned(), host: empty("a-1").host, failure: Failure::Unreachable("down".to_owned()) };
+        let survey = Survey { servers: vec![running("b-1", "one", &["b-1"])], unreached: vec![unreached], ..Survey::default() };
+        let observed = Observed { survey, first_policy: Some("apply the policy".to_owned()), ..Observed::default() };
+        let steps = Steps::new(&desired(&["a-1", "b-1"]), &observed);
+        assert!(steps.list.iter().all(|step| step.action != Action::ApplyPolicy), "{steps:?}");
+        assert!(["raft recover", "no apply will apply the policy"].iter().all(|text| steps.problems.concat().contains(text)));
     }
 }

@@ -26,6 +26,8 @@ pub(super) struct Survey {
     /// This fleet's servers that are no longer declared.
     pub(super) former: Vec<Server>,
     pub(super) former_unreached: Vec<Unreached>,
+    /// The undeclared servers that an unfinished apply has prepared, and that have no node.
+    pub(super) unused: Vec<Server>,
     /// The newest inventory among this fleet's declared servers.
     pub(super) inventory: Option<Inventory>,
 }
@@ -49,13 +51,20 @@ impl Survey {
         // has merely changed its address. A stopped node does not count if the fleet still reaches a node of that name: it is
         // only a leftover.
         let holder = |name: &str| survey.servers.iter().find(|server| server.found.live_owner() == Some(name));
+        let has_moved =
+            |name: &str| holder(name).is_some_and(|server| server.found.is_running || survey.witness_of(name).is_none());
         let is_declared = |route: &&Machine| {
+            let has_its_key = |server: &Server| server.host.machine().is_some_and(|own| own.ssh.host_key == route.ssh.host_key);
             scope.declared.iter().any(|(_, host)| host.is_at(route))
-                || holder(&route.name).is_some_and(|server| server.found.is_running || survey.witness_of(&route.name).is_none())
+                || (has_moved(&route.name) && holder(&route.name).is_some_and(has_its_key))
         };
         let routes = survey.inventory.iter().flat_map(|inventory| &inventory.servers).filter(|route| !is_declared(route));
         let places = routes.map(|route| place_of(&scope.with_key(route))).chain(scope.undeclared.iter().cloned());
-        let (mut former, former_unreached) = read_all(places).await;
+        let (mut former, mut former_unreached) = read_all(places).await;
+        let unused = former.extract_if(.., |server| server.found.is_empty() && holds_fleet(scope, server)).collect();
+        // Another host key may be that of the same server, so only a server without a node was certainly another.
+        former.retain(|server| !has_moved(&server.expected));
+        former_unreached.retain(|server| !has_moved(&server.name));
         former.retain(|server| server.found.is_running || holder(&server.expected).is_none());
         // Ignore a server that has been reinstalled or given to another fleet since the inventory was written.
         former.retain(|server| {
@@ -63,7 +72,7 @@ impl Survey {
                 && server.name() == server.expected
                 && ownership::objection(scope, server, &survey.servers, &survey.unreached).is_none()
         });
-        Self { former, former_unreached, ..survey }
+        Self { former, former_unreached, unused, ..survey }
     }
 
     /// Repeats [`Self::take`] while a dead node may still count as reachable, or an election may be under way.

@@ -43,8 +43,9 @@ pub(super) struct Proposal {
     marked_by: Option<Owner>,
     take_over: bool,
     give_up: Vec<String>,
-    /// The declared servers, if the steps form a new fleet on them.
-    empty_servers: Option<Vec<Machine>>,
+    /// See [`Observed::covered`]. `None` if the declaration is refused.
+    covered: Option<Kept>,
+    has_nodes: bool,
 }
 
 impl Proposal {
@@ -63,8 +64,8 @@ impl Proposal {
             marked_by,
             take_over: desired.take_over,
             give_up: desired.give_up.clone(),
-            empty_servers: (!observed.has_fleet() && steps.refusals.is_empty())
-                .then(|| observed.reached().map(Machine::without_key).collect()),
+            covered: steps.refusals.is_empty().then(|| observed.covered(desired)),
+            has_nodes: observed.has_fleet(),
         }
     }
 
@@ -73,11 +74,15 @@ impl Proposal {
         self.marked_by.as_ref().is_some_and(|owner| owner.state.as_ref() != Some(&state.id))
     }
 
-    /// The servers of `state` that a new fleet would lose track of.
+    /// The servers that only `state` knows, unless the steps act on its own fleet, whose inventory is more recent.
     fn left_behind(&self, state: &State) -> Vec<Machine> {
-        let Some(empty) = &self.empty_servers else { return Vec::new() };
-        let is_left = |old: &Machine| !old.is_in_cloud() && !empty.iter().any(|new| new.has_address_of(old));
-        state.kept().machines.into_iter().filter(is_left).collect()
+        let kept = state.kept();
+        let Some(now) = self.covered.as_ref().filter(|now| now.fleet_id.is_empty() || now.fleet_id != kept.fleet_id) else {
+            return Vec::new();
+        };
+        let is_same =
+            |old: &Machine, new: &Machine| new.has_address_of(old) || (self.has_nodes && new.ssh.host_key == old.ssh.host_key);
+        kept.machines.into_iter().filter(|old| !old.is_in_cloud() && !now.machines.iter().any(|new| is_same(old, new))).collect()
     }
 
     /// Why this state may not take the steps, not even the policy.
@@ -85,26 +90,30 @@ impl Proposal {
         if let Some(Owner { name, .. }) = self.marked_by.as_ref().filter(|_| self.is_foreign(state)) {
             if *name != self.name {
                 return Some(format!(
-                    "the servers belong to the fleet {name:?}: correct `hosts`, or `state_dir` on this machine. If this is that fleet with a new state, apply once under its \
-                     old name"
+                    "the servers belong to the fleet {name:?}: correct `hosts`, or `state_dir` on this machine. If this is that fleet with \
+                     a new state, apply once under its old name"
                 ));
             }
             return (!self.take_over).then(|| {
                 format!(
-                    "the fleet {name:?} on these servers belongs to another Terraform state. If that state is lost, or its first apply was \
-                     killed, set the variable `take_over` to true for one apply. `causeway_fleet` cannot be replaced: omit `-replace`, or run \
-                     `terraform untaint`. \
-                     {MOVED}"
+                    "the fleet {name:?} on these servers belongs to another Terraform state. If this is a copy, correct `hosts`. If that \
+                     state is lost, or its first apply was killed, set the variable `take_over` to true for one apply. `causeway_fleet` \
+                     cannot be replaced: omit `-replace`, or run `terraform untaint`. {MOVED}"
                 )
             });
         }
-        // Forming a new fleet would leave the old one running, with no known route to its servers.
+        if let Some((old, new)) = state.kept().state_dir.zip(self.covered.as_ref().and_then(|now| now.state_dir.as_ref()))
+            && old.canonicalize().is_ok_and(|old| new.canonicalize().ok() != Some(old))
+        {
+            return Some(format!("the fleet is in {}: set `state_dir` back, and destroy the fleet first", old.display()));
+        }
+        // Going on would leave the state's fleet running, with no known route to its servers.
         let kept = self.left_behind(state).into_iter().filter(|old| !self.give_up.contains(&old.name));
         let lost: Vec<String> = kept.map(|old| format!("{} on {}", old.name, old.ssh.host)).collect();
         (!lost.is_empty()).then(|| {
             format!(
                 "no declared server holds the existing fleet, which has {}. Keep one of those servers in `hosts` until the new ones have \
-                 joined. If they are gone, list their nodes in the variable `give_up`, and the apply forms a new fleet",
+                 joined. If they are gone, list their nodes in the variable `give_up`",
                 lost.join(", ")
             )
         })
@@ -231,10 +240,10 @@ pub(super) async fn apply(state: &mut State, planned: &Value, config: &Value, se
     }
     if steps.refusals.is_empty() {
         // Before any step, so that a destroy finds what an unfinished apply leaves.
-        state.keep(observed.servers(&desired, &state.kept()));
+        state.keep(Kept { fleet_id: proposal.covered.unwrap_or_default().fleet_id, ..observed.servers(&desired, &state.kept()) });
     }
     let status = execute::run(&desired, &observed, &steps, settings).await?;
-    state.keep(desired.kept());
+    state.keep(Kept { fleet_id: status.fleet_id, ..desired.kept() });
     state.served = BTreeMap::from([("json".to_owned(), status.derp_map.to_string()), ("yaml".to_owned(), status.headscale_yaml)]);
     state.releases = status.nodes;
     Ok(())

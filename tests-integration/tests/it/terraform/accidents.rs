@@ -2,13 +2,15 @@
 
 use anyhow::{Context as _, ensure};
 use causeway_proto::id::RegionId;
+use causeway_tests_integration::programs::output_of;
 use causeway_tests_integration::ssh::Site;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::converge::{LIMIT, describe, expect_refusal, identities};
 use super::day_two::Target as _;
 use super::ssh::region;
 
+const INVENTORY: &str = "/etc/causeway/inventory.json";
 const RESOURCE: &str = "module.operate.causeway_fleet.this";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,16 +43,24 @@ async fn only_a_teardown_deletes_a_fleet_and_a_lost_only_server_is_rebuilt() -> 
         fleet.machines["fra-1"].run(wipe)?;
         expect_refusal(&fleet, "fra-1 has lost its data")?;
 
-        let mut old = fleet.machines.remove("fra-1").context("fra-1")?;
+        let old = fleet.machines.remove("fra-1").context("fra-1")?;
         fleet.provide("fra-1")?;
         expect_refusal(&fleet, "`give_up`")?;
         fleet.root.set("give_up", &json!(["fra-1"]));
         expect_refusal(&fleet, "fra-1 is still installed")?;
-        old.kill()?;
+        let firewall = |rules: &str| output_of(old.host.command("nft").arg(rules));
+        firewall("table inet t { chain c { type filter hook input priority 0; reject; }; }")?;
         let refusal = fleet.root.destroy(&[]).err().context("the destroy has succeeded")?.to_string();
         ensure!(refusal.contains("CAUSEWAY_GONE=fra-1"), "{refusal}");
         ensure!(fleet.root.apply(&[])?.contains("give up fra-1"));
         fleet.root.plan_is_empty(&[])?;
+
+        // The old server returns, and so does its entry in `hosts`.
+        firewall("delete table inet t")?;
+        fleet.root.set("give_up", &json!([]));
+        let reverted = format!("-var=hosts={}", json!({ "fra-1": old.for_terraform() }));
+        let refusal = fleet.root.apply(&[&reverted]).err().context("the new server was forgotten")?.to_string();
+        ensure!(refusal.contains("no declared server holds"), "{refusal}");
         fleet.root.set("release", &json!({ "source": "deleted/causeway_*_amd64.deb" }));
         fleet.root.destroy(&[])?;
         fleet.is_clean()
@@ -68,6 +78,17 @@ async fn a_node_moves_under_a_policy_and_a_dead_server_blocks_only_restarts_and_
         fleet.root.shell("cp terraform.tfstate earlier && terraform apply && mv earlier terraform.tfstate && terraform apply")?;
         ensure!(old.run("test -e /etc/causeway").is_err());
         ensure!(fleet.root.derp_map()?.regions[&RegionId(902)].nodes[0].ipv4 == fleet.machines["nyc-1"].address.to_string());
+
+        // An unfinished move has prepared a server, and is reverted.
+        let spare = fleet.site.boot()?;
+        let mut inventory: Value = serde_json::from_str(&fleet.machines["fra-1"].run(&format!("cat {INVENTORY}"))?)?;
+        let route = json!({ "name": "nyc-1", "ssh": { "host": spare.address, "host_key": spare.for_terraform()["host_key"] } });
+        inventory["servers"].as_array_mut().context("servers")?.push(route);
+        for machine in fleet.machines.values().chain([&spare]) {
+            machine.run(&format!("mkdir -p /etc/causeway && echo '{inventory}' >{INVENTORY}"))?;
+        }
+        fleet.root.apply(&[])?;
+        ensure!(spare.run("test -e /etc/causeway").is_err());
 
         let mut dead = fleet.machines.remove("nyc-1").context("nyc-1")?;
         dead.kill()?;
