@@ -14,7 +14,7 @@ const INVENTORY: &str = "/etc/causeway/inventory.json";
 const RESOURCE: &str = "module.operate.causeway_fleet.this";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_teardown_deletes_a_fleet_and_a_lost_only_server_is_rebuilt() -> anyhow::Result<()> {
+async fn only_a_teardown_deletes_a_fleet() -> anyhow::Result<()> {
     Site::run(LIMIT, async |site| {
         let Some(mut fleet) = describe(site, &["fra-1"])? else { return Ok(()) };
         // Only the release on the server knows the keys, so the plan succeeds, and the creation fails.
@@ -35,7 +35,16 @@ async fn only_a_teardown_deletes_a_fleet_and_a_lost_only_server_is_rebuilt() -> 
         }
         fleet.root.shell(&format!("terraform untaint {RESOURCE} && terraform apply"))?;
         ensure!(identities(&fleet)? == before);
+        Ok(())
+    })
+}
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: make fleet-test"]
+async fn fleet_test_of_a_lost_only_server() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1"])? else { return Ok(()) };
+        fleet.root.apply(&[])?;
         let refusal = fleet.root.apply(&["-var=ssh_key_file=/moved/key"]).err().context("it has logged in")?.to_string();
         ensure!(refusal.contains("/moved/key") && !refusal.contains("give_up"), "{refusal}");
 
@@ -57,10 +66,9 @@ async fn only_a_teardown_deletes_a_fleet_and_a_lost_only_server_is_rebuilt() -> 
 
         // The old server returns, and so does its entry in `hosts`.
         firewall("delete table inet t")?;
-        fleet.root.set("give_up", &json!([]));
         let reverted = format!("-var=hosts={}", json!({ "fra-1": old.for_terraform() }));
         let refusal = fleet.root.apply(&[&reverted]).err().context("the new server was forgotten")?.to_string();
-        ensure!(refusal.contains("no declared server holds"), "{refusal}");
+        ensure!(refusal.contains("fra-1 is still installed"), "{refusal}");
         fleet.root.set("release", &json!({ "source": "deleted/causeway_*_amd64.deb" }));
         fleet.root.destroy(&[])?;
         fleet.is_clean()
@@ -68,7 +76,8 @@ async fn only_a_teardown_deletes_a_fleet_and_a_lost_only_server_is_rebuilt() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_moves_under_a_policy_and_a_dead_server_blocks_only_restarts_and_removals() -> anyhow::Result<()> {
+#[ignore = "takes minutes: make fleet-test"]
+async fn fleet_test_of_a_move_under_a_policy_and_of_what_a_dead_server_blocks() -> anyhow::Result<()> {
     Site::run(LIMIT, async |site| {
         let Some(mut fleet) = describe(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
         fleet.root.apply(&[])?;

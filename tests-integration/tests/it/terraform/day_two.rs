@@ -72,8 +72,9 @@ async fn apply_after_interruptions(fleet: &mut dyn Target, commands: &[&str]) ->
                 kill_process(terraform, Signal::INT)?;
             }
         }
-        apply.wait().await?;
-        ensure!(running.is_none(), "the apply did not get as far as {command}: {:?}", fleet.root().apply(&[]));
+        // A quick step may have ended before the previous Ctrl-C took effect.
+        let was_done = apply.wait().await?.success() && *command != commands[0];
+        ensure!(running.is_none() || was_done, "the apply did not get as far as {command}: {:?}", fleet.root().apply(&[]));
     }
     fleet.root().apply(&[])?;
     fleet.root().plan_is_empty(&[])
