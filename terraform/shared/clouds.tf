@@ -55,21 +55,6 @@ variable "state_dir" {
   default     = ".fleet"
 }
 
-module "topology" {
-  source = "../../modules/topology"
-
-  fleet   = local.fleet
-  regions = local.given.regions
-}
-
-module "plan" {
-  source = "../../modules/plan"
-
-  fleet    = local.fleet
-  regions  = local.given.regions
-  machines = local.machines
-}
-
 locals {
   # Only the fleet knows certificates that nodes made themselves, and what settings make of the map.
   map = [module.plan, module.operate.served][var.acme != null && var.derp_map == null ? 0 : 1]

@@ -40,3 +40,18 @@ variable "take_over" {
   type        = bool
   default     = false
 }
+
+module "topology" {
+  source = "../../modules/topology"
+
+  fleet   = local.fleet
+  regions = local.given.regions
+}
+
+module "plan" {
+  source = "../../modules/plan"
+
+  fleet    = local.fleet
+  regions  = local.given.regions
+  machines = local.machines
+}

@@ -35,13 +35,6 @@ locals {
   }
 }
 
-module "topology" {
-  source = "../../modules/topology"
-
-  fleet   = local.fleet
-  regions = local.given.regions
-}
-
 module "region" {
   source   = "../../modules/region/local"
   for_each = local.given.regions
@@ -51,14 +44,6 @@ module "region" {
   region   = each.value
   nodes    = module.topology.nodes_by_region[each.key]
   settings = local.settings
-}
-
-module "plan" {
-  source = "../../modules/plan"
-
-  fleet    = local.fleet
-  regions  = local.given.regions
-  machines = local.machines
 }
 
 module "operate" {

@@ -8,7 +8,9 @@ module "inputs" {
 }
 
 locals {
-  given = module.inputs.values
+  given    = module.inputs.values
+  fleet    = local.given.fleet
+  machines = merge([for region in module.region : region.machines]...)
 
   # Without the default file, the key exists only on the servers.
   mesh_key_file = var.mesh_key_file == "mesh.key" && !fileexists("mesh.key") ? null : var.mesh_key_file
@@ -30,37 +32,22 @@ module "settings" {
   require_policy = var.policy != null || local.given.headscale != null
 }
 
-module "topology" {
-  source = "../../modules/topology"
-
-  fleet   = local.given.fleet
-  regions = local.given.regions
-}
-
 module "region" {
   source   = "../../modules/region/ssh"
   for_each = local.given.regions
 
-  fleet    = local.given.fleet
+  fleet    = local.fleet
   code     = each.key
   region   = each.value
   nodes    = module.topology.nodes_by_region[each.key]
   settings = module.settings.regions[each.key]
 }
 
-module "plan" {
-  source = "../../modules/plan"
-
-  fleet    = local.given.fleet
-  regions  = local.given.regions
-  machines = merge([for region in module.region : region.machines]...)
-}
-
 module "operate" {
   source = "../../modules/operate"
 
-  fleet         = local.given.fleet
-  machines      = merge([for region in module.region : region.machines]...)
+  fleet         = local.fleet
+  machines      = local.machines
   ssh           = merge([for region in module.region : region.ssh]...)
   derp_map      = local.given.derp_map
   overrides     = module.inputs.overrides

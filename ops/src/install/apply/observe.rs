@@ -113,13 +113,7 @@ impl Observed {
 
     /// The fleet that the steps act on, with every server that they account for.
     pub(crate) fn covered(&self, desired: &Desired) -> Kept {
-        let former = self
-            .survey
-            .former
-            .iter()
-            .map(|server| &server.host)
-            .chain(self.survey.former_unreached.iter().map(|server| &server.host));
-        let machines = desired.nodes.iter().map(|node| &node.host).chain(former).filter_map(|host| host.machine());
+        let machines = desired.nodes.iter().filter_map(|node| node.host.machine()).chain(self.survey.former_routes());
         Kept {
             fleet_id: self.survey.fleet_id().to_owned(),
             machines: machines.map(Machine::without_key).collect(),

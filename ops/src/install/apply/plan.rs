@@ -176,10 +176,8 @@ impl<'a> Plan<'a> {
     /// The inventory while the apply runs. It also lists what has yet to be removed, so that any later apply can finish or revert
     /// this one.
     pub(super) fn inventory(&self, desired: &Desired, former_links: &[Machine]) -> Inventory {
-        let Survey { former, former_unreached, inventory: previous, .. } = self.survey;
-        let hosts = former.iter().map(|server| &server.host).chain(former_unreached.iter().map(|server| &server.host));
-        let mut inventory =
-            desired.inventory(previous.as_ref()).with_routes(hosts.filter_map(|host| host.machine()), former_links);
+        let previous = &self.survey.inventory;
+        let mut inventory = desired.inventory(previous.as_ref()).with_routes(self.survey.former_routes(), former_links);
         inventory.sources.extend(previous.iter().flat_map(|previous| previous.sources.clone()));
         // A server that does not answer keeps the route that it had, if any, because its declared one may be mistyped.
         let is_silent = |route: &Machine| {

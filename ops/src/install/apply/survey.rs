@@ -96,6 +96,12 @@ impl Survey {
         self.servers.iter().chain(&self.former)
     }
 
+    /// The routes to the servers that are no longer declared, whether they answer or not.
+    pub(super) fn former_routes(&self) -> impl Iterator<Item = &Machine> {
+        let hosts = self.former.iter().map(|server| &server.host).chain(self.former_unreached.iter().map(|server| &server.host));
+        hosts.filter_map(|host| host.machine())
+    }
+
     /// The fleet as one of its nodes sees it.
     pub(super) fn fleet(&self) -> Option<&v1::ClusterStatus> {
         self.all().find_map(Server::fleet)

@@ -12,7 +12,7 @@ use crate::operate::rollout;
 /// Defines `digest DIR`, which prints one digest of both programs, and `stamp`, which changes with any write to the installed ones.
 const DIGEST: &str = r#"
 digest() { cat "$1/causewayd" "$1/causeway" 2>/dev/null | sha256sum | cut -d' ' -f1; }
-stamp() { stat -Lc '%i %s %z' /usr/bin/causewayd /usr/bin/causeway 2>&1 || true; }
+stamp() { stat -Lc '%i %s %z' /usr/bin/causewayd /usr/bin/causeway 2>/dev/null || date; }
 "#;
 /// Prints the fields of [`Programs`], one per line.
 const READ: &str = r#"
