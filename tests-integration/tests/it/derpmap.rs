@@ -225,7 +225,7 @@ async fn check_stepping_aside(cluster: &Cluster, original: &Arc<DerpMap>) -> any
     .await?;
     wait_shown(cluster, &["a-1", "a-2", "b-2"], "901: a-1 a-2 | 902: b-2").await?;
     for (file, content) in files.iter().zip(good) {
-        std::fs::write(file, content)?;
+        causeway_ops::internals::write_atomically(file, std::str::from_utf8(&content)?, 0o600)?;
     }
     assert_eq!(wait_shown(cluster, &["a-1"], "901: a-1 a-2 | 902: b-1 b-2").await?, *original);
     cluster.wait_healthy("a-1", HEALED).await
