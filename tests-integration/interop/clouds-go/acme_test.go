@@ -82,8 +82,12 @@ func TestBootedMachinesOfThePageGetCertificatesOnceTheirRecordsArePublished(t *t
 	w.vars["acme"] = object{"directory": "https://" + gateway + ":14000/dir"}
 
 	apply := follow(t, w.command("apply", "-auto-approve", "-input=false"))
+	list := await(t, apply, `certificates need these DNS records: (.*)\]$`, 1)[0][1]
+	records := regexp.MustCompile(`(\S+) \d+ IN A ([\d.]+)`).FindAllStringSubmatch(list, -1)
 	// One for each of three nodes, three regions and three peers.
-	records := await(t, apply, `local-exec\): (\S+) \d+ IN A (\S+)$`, 9)
+	if len(records) != 9 {
+		t.Fatalf("expected 9 A records: %s", list)
+	}
 	await(t, ca, "order .* set INVALID", 3)
 	for _, record := range records {
 		shell(t, `curl -fsS -d "{\"host\": \"$1\", \"addresses\": [\"$2\"]}" http://127.0.0.1:8055/add-a`, record[1], record[2])
