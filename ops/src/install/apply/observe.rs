@@ -13,7 +13,7 @@ use super::fleet::served_map;
 use super::host::Differences;
 use super::inventory::{Inventory, Owner};
 use super::plan::{Plan, Task};
-use super::scope::Kept;
+use super::scope::{Covered, Kept};
 use super::server::Server;
 use super::survey::Survey;
 use super::{link, policy};
@@ -96,11 +96,6 @@ impl Observed {
         Some((self.fleet.as_ref()?.map.to_string(), records.map(|record| (record.name, record.version)).collect()))
     }
 
-    /// Whether a declared server has a node, so that an apply continues the fleet there.
-    pub(crate) fn has_fleet(&self) -> bool {
-        self.survey.all().any(|server| !server.found.is_empty())
-    }
-
     /// What a destroy needs while an apply is unfinished. A server that does not answer keeps its route from `before`, since its
     /// new one may be mistyped.
     pub(crate) fn servers(&self, desired: &Desired, before: &Kept) -> Kept {
@@ -108,16 +103,16 @@ impl Observed {
         let reached = self.survey.servers.iter().filter_map(|server| server.host.machine());
         let machines = reached.chain(before.machines.iter().filter(is_silent)).cloned().collect();
         let link = if self.link.problems.is_empty() { desired.link_machine() } else { before.link.as_ref() };
-        Kept { machines, link: link.cloned(), ..desired.kept() }
+        Kept { fleet_id: self.survey.fleet_id().to_owned(), machines, link: link.cloned(), ..desired.kept() }
     }
 
-    /// The fleet that the steps act on, with every server that they account for.
-    pub(crate) fn covered(&self, desired: &Desired) -> Kept {
+    pub(crate) fn covered(&self, desired: &Desired) -> Covered {
         let machines = desired.nodes.iter().filter_map(|node| node.host.machine()).chain(self.survey.former_routes());
-        Kept {
+        Covered {
             fleet_id: self.survey.fleet_id().to_owned(),
             machines: machines.map(Machine::without_key).collect(),
-            ..desired.kept()
+            state_dir: desired.kept().state_dir,
+            has_nodes: self.survey.all().any(|server| !server.found.is_empty()),
         }
     }
 }

@@ -40,6 +40,47 @@ impl Kept {
     }
 }
 
+/// The fleet that the steps of an apply act on, with every server that they account for.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Covered {
+    /// Empty if no node runs.
+    pub(super) fleet_id: String,
+    pub(super) machines: Vec<Machine>,
+    pub(super) state_dir: Option<PathBuf>,
+    /// Whether one of the servers has a node, so that the apply continues the fleet there.
+    pub(super) has_nodes: bool,
+}
+
+impl Covered {
+    /// The servers that only `kept` knows, unless the steps act on its own fleet, whose inventory is more recent.
+    pub(crate) fn left_behind(&self, kept: Kept) -> Vec<Machine> {
+        if !self.fleet_id.is_empty() && self.fleet_id == kept.fleet_id {
+            return Vec::new();
+        }
+        let is_same =
+            |old: &Machine, new: &Machine| new.has_address_of(old) || (self.has_nodes && new.ssh.host_key == old.ssh.host_key);
+        kept.machines.into_iter().filter(|old| !old.is_in_cloud() && !self.machines.iter().any(|new| is_same(old, new))).collect()
+    }
+
+    /// Why the steps would leave the fleet of `kept` running with no record of where it is, except for the nodes in `give_up`.
+    pub(crate) fn abandons(&self, kept: Kept, give_up: &[String]) -> Option<String> {
+        if let Some((old, new)) = kept.state_dir.as_ref().zip(self.state_dir.as_ref())
+            && old.canonicalize().is_ok_and(|old| new.canonicalize().ok() != Some(old))
+        {
+            return Some(format!("the fleet is in {}: set `state_dir` back, and destroy the fleet first", old.display()));
+        }
+        let lost = self.left_behind(kept).into_iter().filter(|old| !give_up.contains(&old.name));
+        let lost: Vec<String> = lost.map(|old| format!("{} on {}", old.name, old.ssh.host)).collect();
+        (!lost.is_empty()).then(|| {
+            format!(
+                "no declared server holds the existing fleet, which has {}. Keep one of those servers in `hosts` until the new ones have \
+                 joined. If they are gone, list their nodes in the variable `give_up`",
+                lost.join(", ")
+            )
+        })
+    }
+}
+
 pub(crate) struct Scope {
     pub(super) owner: Owner,
     pub(super) declared: Vec<Place>,

@@ -47,32 +47,44 @@ impl Survey {
         let copies = survey.servers.iter().filter(|server| holds_fleet(scope, server));
         survey.inventory = copies.filter_map(|server| server.found.inventory.clone()).max_by_key(|copy| copy.serial);
 
-        // A recorded route leads to a declared server if the address matches, or if a declared server has the route's node and
-        // has merely changed its address. A stopped node does not count if the fleet still reaches a node of that name: it is
-        // only a leftover.
-        let holder = |name: &str| survey.servers.iter().find(|server| server.found.live_owner() == Some(name));
-        let has_moved =
-            |name: &str| holder(name).is_some_and(|server| server.found.is_running || survey.witness_of(name).is_none());
-        let is_declared = |route: &&Machine| {
-            let has_its_key = |server: &Server| server.host.machine().is_some_and(|own| own.ssh.host_key == route.ssh.host_key);
-            scope.declared.iter().any(|(_, host)| host.is_at(route))
-                || (has_moved(&route.name) && holder(&route.name).is_some_and(has_its_key))
-        };
-        let routes = survey.inventory.iter().flat_map(|inventory| &inventory.servers).filter(|route| !is_declared(route));
+        let routes = survey.inventory.iter().flat_map(|inventory| &inventory.servers);
+        let routes = routes.filter(|route| !survey.leads_to_declared(scope, route));
         let places = routes.map(|route| place_of(&scope.with_key(route))).chain(scope.undeclared.iter().cloned());
-        let (mut former, mut former_unreached) = read_all(places).await;
-        let unused = former.extract_if(.., |server| server.found.is_empty() && holds_fleet(scope, server)).collect();
-        // Another host key may be that of the same server, so only a server without a node was certainly another.
-        former.retain(|server| !has_moved(&server.expected));
-        former_unreached.retain(|server| !has_moved(&server.name));
-        former.retain(|server| server.found.is_running || holder(&server.expected).is_none());
-        // Ignore a server that has been reinstalled or given to another fleet since the inventory was written.
-        former.retain(|server| {
-            holds_fleet(scope, server)
-                && server.name() == server.expected
-                && ownership::objection(scope, server, &survey.servers, &survey.unreached).is_none()
-        });
+        let (reached, mut former_unreached) = read_all(places).await;
+        former_unreached.retain(|server| !survey.has_moved(&server.name));
+        let (unused, mut former): (Vec<_>, Vec<_>) =
+            reached.into_iter().filter(|server| holds_fleet(scope, server)).partition(|server| server.found.is_empty());
+        former.retain(|server| survey.is_former(scope, server));
         Self { former, former_unreached, unused, ..survey }
+    }
+
+    /// The declared server that has the node `name`.
+    fn holder(&self, name: &str) -> Option<&Server> {
+        self.servers.iter().find(|server| server.found.live_owner() == Some(name))
+    }
+
+    /// Whether a declared server has taken the place of the one that had the node `name`. A stopped node does not count if the
+    /// fleet still reaches a node of that name: it is only a leftover.
+    fn has_moved(&self, name: &str) -> bool {
+        self.holder(name).is_some_and(|server| server.found.is_running || self.witness_of(name).is_none())
+    }
+
+    /// Whether a recorded route has the address of a declared server, or that server has merely changed its address.
+    fn leads_to_declared(&self, scope: &Scope, route: &Machine) -> bool {
+        let has_its_key = |server: &Server| server.host.machine().is_some_and(|own| own.ssh.host_key == route.ssh.host_key);
+        scope.declared.iter().any(|(_, host)| host.is_at(route))
+            || (self.has_moved(&route.name) && self.holder(&route.name).is_some_and(has_its_key))
+    }
+
+    /// Whether an undeclared server with a node still has the node that this fleet has recorded for it.
+    fn is_former(&self, scope: &Scope, server: &Server) -> bool {
+        // Another host key may be that of a declared server, so only a server without a node is certainly another.
+        let may_be_declared =
+            self.has_moved(&server.expected) || (!server.found.is_running && self.holder(&server.expected).is_some());
+        // It may have been reinstalled or given to another fleet since the inventory was written.
+        !may_be_declared
+            && server.name() == server.expected
+            && ownership::objection(scope, server, &self.servers, &self.unreached).is_none()
     }
 
     /// Repeats [`Self::take`] while a dead node may still count as reachable, or an election may be under way.

@@ -15,7 +15,7 @@ use crate::install::apply::desired::Desired;
 use crate::install::apply::destroy;
 use crate::install::apply::host::Host;
 use crate::install::apply::observe::{Observed, marked_by};
-use crate::install::apply::scope::Kept;
+use crate::install::apply::scope::{Covered, Kept};
 use crate::install::apply::step::{Action, Step};
 use crate::install::apply::steps::Steps;
 use crate::install::apply::{Owner, execute};
@@ -43,9 +43,8 @@ pub(super) struct Proposal {
     marked_by: Option<Owner>,
     take_over: bool,
     give_up: Vec<String>,
-    /// See [`Observed::covered`]. `None` if the declaration is refused.
-    covered: Option<Kept>,
-    has_nodes: bool,
+    /// `None` if the declaration is refused.
+    covered: Option<Covered>,
 }
 
 impl Proposal {
@@ -65,7 +64,6 @@ impl Proposal {
             take_over: desired.take_over,
             give_up: desired.give_up.clone(),
             covered: steps.refusals.is_empty().then(|| observed.covered(desired)),
-            has_nodes: observed.has_fleet(),
         }
     }
 
@@ -74,15 +72,8 @@ impl Proposal {
         self.marked_by.as_ref().is_some_and(|owner| owner.state.as_ref() != Some(&state.id))
     }
 
-    /// The servers that only `state` knows, unless the steps act on its own fleet, whose inventory is more recent.
     fn left_behind(&self, state: &State) -> Vec<Machine> {
-        let kept = state.kept();
-        let Some(now) = self.covered.as_ref().filter(|now| now.fleet_id.is_empty() || now.fleet_id != kept.fleet_id) else {
-            return Vec::new();
-        };
-        let is_same =
-            |old: &Machine, new: &Machine| new.has_address_of(old) || (self.has_nodes && new.ssh.host_key == old.ssh.host_key);
-        kept.machines.into_iter().filter(|old| !old.is_in_cloud() && !now.machines.iter().any(|new| is_same(old, new))).collect()
+        self.covered.as_ref().map(|covered| covered.left_behind(state.kept())).unwrap_or_default()
     }
 
     /// Why this state may not take the steps, not even the policy.
@@ -102,21 +93,7 @@ impl Proposal {
                 )
             });
         }
-        if let Some((old, new)) = state.kept().state_dir.zip(self.covered.as_ref().and_then(|now| now.state_dir.as_ref()))
-            && old.canonicalize().is_ok_and(|old| new.canonicalize().ok() != Some(old))
-        {
-            return Some(format!("the fleet is in {}: set `state_dir` back, and destroy the fleet first", old.display()));
-        }
-        // Going on would leave the state's fleet running, with no known route to its servers.
-        let kept = self.left_behind(state).into_iter().filter(|old| !self.give_up.contains(&old.name));
-        let lost: Vec<String> = kept.map(|old| format!("{} on {}", old.name, old.ssh.host)).collect();
-        (!lost.is_empty()).then(|| {
-            format!(
-                "no declared server holds the existing fleet, which has {}. Keep one of those servers in `hosts` until the new ones have \
-                 joined. If they are gone, list their nodes in the variable `give_up`",
-                lost.join(", ")
-            )
-        })
+        self.covered.as_ref()?.abandons(state.kept(), &self.give_up)
     }
 }
 
@@ -240,7 +217,7 @@ pub(super) async fn apply(state: &mut State, planned: &Value, config: &Value, se
     }
     if steps.refusals.is_empty() {
         // Before any step, so that a destroy finds what an unfinished apply leaves.
-        state.keep(Kept { fleet_id: proposal.covered.unwrap_or_default().fleet_id, ..observed.servers(&desired, &state.kept()) });
+        state.keep(observed.servers(&desired, &state.kept()));
     }
     let status = execute::run(&desired, &observed, &steps, settings).await?;
     state.keep(Kept { fleet_id: status.fleet_id, ..desired.kept() });
