@@ -55,7 +55,7 @@ async fn apply(fleet: &mut dyn Target, what: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Applies it after Ctrl-C, once soon after the provider has logged each of `commands`.
+/// Applies it after Ctrl-C, once soon after the provider has logged a step with each of `commands`.
 async fn apply_after_interruptions(fleet: &mut dyn Target, commands: &[&str]) -> anyhow::Result<()> {
     for command in commands {
         let apply = fleet.root().command(&["apply", "-auto-approve", "-input=false", "-no-color"]);
@@ -64,7 +64,8 @@ async fn apply_after_interruptions(fleet: &mut dyn Target, commands: &[&str]) ->
         let mut running = Pid::from_raw(apply.id().context("a process")?.cast_signed());
         let mut lines = BufReader::new(apply.stderr.take().context("piped")?).lines();
         while let Some(line) = lines.next_line().await? {
-            if let Some(terraform) = running.take_if(|_| line.contains(&format!("causeway: {command}"))) {
+            let is_due = line.split_once(" causeway:").is_some_and(|(_, step)| step.contains(&format!(" {command}")));
+            if let Some(terraform) = running.take_if(|_| is_due) {
                 let delay = Duration::from_millis(rand::random_range(0..400));
                 println!("Ctrl-C {delay:?} after {command}");
                 // Not to wait for anything: any moment will do.
@@ -72,9 +73,8 @@ async fn apply_after_interruptions(fleet: &mut dyn Target, commands: &[&str]) ->
                 kill_process(terraform, Signal::INT)?;
             }
         }
-        // A quick step may have ended before the previous Ctrl-C took effect.
-        let was_done = apply.wait().await?.success() && *command != commands[0];
-        ensure!(running.is_none() || was_done, "the apply did not get as far as {command}: {:?}", fleet.root().apply(&[]));
+        apply.wait().await?;
+        ensure!(running.is_none(), "the apply did not get as far as {command}: {:?}", fleet.root().apply(&[]));
     }
     fleet.root().apply(&[])?;
     fleet.root().plan_is_empty(&[])
@@ -199,7 +199,8 @@ async fn changes(fleet: &mut dyn Target, anew: &[&str]) -> anyhow::Result<()> {
 async fn accidents(fleet: &mut dyn Target) -> anyhow::Result<()> {
     let three = [("fra", 1), ("nyc", 1), ("sin", 1)];
     fleet.root().set("regions", &regions(&three, &[]));
-    apply_after_interruptions(fleet, &["install", "form a new"]).await?;
+    // The step that chooses the voters says "form a new fleet" only if the interrupted apply has started no node.
+    apply_after_interruptions(fleet, &["install", "the voters"]).await?;
     let (id, before) = (is_whole(fleet, 3, &VOTERS)?, running(fleet)?);
 
     let (version, mesh_key) = (want_next_release(fleet.root())?, want_next_mesh_key(fleet.root())?);
