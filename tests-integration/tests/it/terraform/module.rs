@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use causeway_client::Trust;
@@ -13,6 +12,7 @@ use causeway_tests_integration::programs::{is_installed, output_of};
 use causeway_tests_integration::ssh::Site;
 use serde_json::{Value, json};
 
+use super::converge::LIMIT;
 use super::day_two::Target as _;
 use super::packet_across;
 use super::ssh::{Fleet, region};
@@ -77,7 +77,7 @@ async fn the_example_deploys_a_fleet_from_git_and_removes_it() -> anyhow::Result
     if !is_installed("git") {
         return Ok(());
     }
-    Site::run(Duration::from_secs(180), async |site| {
+    Site::run(LIMIT, async |site| {
         let Some(fleet) = Fleet::new(site, &["fra-1", "nyc-1", "sin-1"])? else { return Ok(()) };
         let caller = Caller::new(&fleet, &["main.tf"])?;
         caller.shell("terraform init && terraform apply")?;
@@ -95,7 +95,7 @@ async fn a_fleet_moves_out_of_the_checkout_unchanged() -> anyhow::Result<()> {
     if !is_installed("git") {
         return Ok(());
     }
-    Site::run(Duration::from_secs(150), async |site| {
+    Site::run(LIMIT, async |site| {
         let Some(mut fleet) = Fleet::new(site, &["fra-1"])? else { return Ok(()) };
         fleet.root.set("regions", &json!({ "fra": region(901, 1, 1) }));
         fleet.root.apply(&[])?;

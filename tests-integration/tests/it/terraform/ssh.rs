@@ -16,6 +16,7 @@ use causeway_tests_integration::programs::{Programs, repository};
 use causeway_tests_integration::ssh::{Machine, Site};
 use serde_json::{Value, json};
 
+use super::converge::LIMIT;
 use super::day_two::Target;
 use super::packet_across;
 use super::root::Root;
@@ -237,12 +238,12 @@ async fn add_a_policy(fleet: &mut Fleet) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_leads_from_three_servers_to_a_fleet_and_leaves_them_as_they_were() -> anyhow::Result<()> {
-    Site::run(Duration::from_secs(150), follow_the_page)
+    Site::run(LIMIT, follow_the_page)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_node_gets_a_new_configuration_although_its_client_cannot_move() -> anyhow::Result<()> {
-    Site::run(Duration::from_secs(150), async |site| {
+    Site::run(LIMIT, async |site| {
         let Some(mut fleet) = Fleet::new(site, &["fra-1"])? else { return Ok(()) };
         fleet.root.set("regions", &json!({ "fra": region(901, 1, 1) }));
         fleet.root.shell("terraform init && terraform apply")?;
@@ -261,7 +262,7 @@ async fn the_only_node_gets_a_new_configuration_although_its_client_cannot_move(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_with_only_ipv6_and_a_sudo_user_become_a_fleet_and_get_a_policy() -> anyhow::Result<()> {
-    Site::run_dual_stack(Duration::from_secs(240), async |site| {
+    Site::run_dual_stack(LIMIT, async |site| {
         let Some(mut fleet) = Fleet::new(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
         fleet.root.set("regions", &json!({ "fra": region(901, 1, 1), "nyc": region(902, 1, 0) }));
         let mut hosts = BTreeMap::new();
@@ -281,7 +282,7 @@ async fn hosts_with_only_ipv6_and_a_sudo_user_become_a_fleet_and_get_a_policy() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_machines_are_evicted_only_if_terraform_has_created_them() -> anyhow::Result<()> {
-    Site::run(Duration::from_secs(360), async |site| {
+    Site::run(LIMIT, async |site| {
         let Some(mut fleet) = Fleet::new(site, &["fra-1", "fra-2", "fra-3"])? else { return Ok(()) };
         fleet.root.set("regions", &json!({ "fra": region(901, 3, 1) }));
         // The fleet must not give votes to the machines that die.
@@ -322,7 +323,7 @@ async fn dead_machines_are_evicted_only_if_terraform_has_created_them() -> anyho
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_silent_machine_counts_as_gone() -> anyhow::Result<()> {
-    Site::run(Duration::from_secs(300), async |site| {
+    Site::run(LIMIT, async |site| {
         let Some(mut fleet) = Fleet::new(site, &["fra-1", "fra-2"])? else { return Ok(()) };
         fleet.root.set("regions", &json!({ "fra": region(901, 2, 1) }));
         fleet
