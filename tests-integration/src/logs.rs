@@ -12,8 +12,9 @@ use crate::files::files_below;
 /// The length in bytes of all our keys.
 const KEY_LEN: usize = 32;
 
-/// The log target of a lost peer or quorum. Any test that ends a node causes such lines, and so can a busy machine.
-pub const OUTAGES: &str = "causeway_control::api::status::outages";
+/// The end of the log target of a lost peer or quorum, which the last release has too. Any test that ends a node causes such
+/// lines, and so can a busy machine.
+pub const OUTAGES: &str = "::status::outages";
 
 /// Lines a test expects; everything else at WARN or above fails it.
 #[derive(Debug, Clone)]
