@@ -50,11 +50,10 @@ impl Survey {
         let routes = survey.inventory.iter().flat_map(|inventory| &inventory.servers);
         let routes = routes.filter(|route| !survey.leads_to_declared(scope, route));
         let places = routes.map(|route| place_of(&scope.with_key(route))).chain(scope.undeclared.iter().cloned());
-        let (reached, mut former_unreached) = read_all(places).await;
+        let (mut former, mut former_unreached) = read_all(places).await;
         former_unreached.retain(|server| !survey.has_moved(&server.name));
-        let (unused, mut former): (Vec<_>, Vec<_>) =
-            reached.into_iter().filter(|server| holds_fleet(scope, server)).partition(|server| server.found.is_empty());
-        former.retain(|server| survey.is_former(scope, server));
+        let unused = former.extract_if(.., |server| server.found.is_empty() && holds_fleet(scope, server)).collect();
+        former.retain(|server| holds_fleet(scope, server) && survey.is_former(scope, server));
         Self { former, former_unreached, unused, ..survey }
     }
 
@@ -79,10 +78,9 @@ impl Survey {
     /// Whether an undeclared server with a node still has the node that this fleet has recorded for it.
     fn is_former(&self, scope: &Scope, server: &Server) -> bool {
         // Another host key may be that of a declared server, so only a server without a node is certainly another.
-        let may_be_declared =
-            self.has_moved(&server.expected) || (!server.found.is_running && self.holder(&server.expected).is_some());
-        // It may have been reinstalled or given to another fleet since the inventory was written.
-        !may_be_declared
+        !self.has_moved(&server.expected)
+            && (server.found.is_running || self.holder(&server.expected).is_none())
+            // It may have been reinstalled or given to another fleet since the inventory was written.
             && server.name() == server.expected
             && ownership::objection(scope, server, &self.servers, &self.unreached).is_none()
     }
