@@ -35,6 +35,9 @@ use self::day_two::Target;
 use self::root::Root;
 use crate::example_policy::{ExamplePolicy, SECRET};
 
+/// Ends a test that hangs. nextest allows longer.
+const LIMIT: Duration = Duration::from_secs(900);
+
 /// The local root, and its nodes.
 struct Workspace {
     root: Root,

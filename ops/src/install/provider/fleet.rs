@@ -128,8 +128,10 @@ pub(super) async fn propose(declaration: &str, settings: &Settings) -> Proposal 
 fn check_teardown(state: &State) -> Result<(), String> {
     let kept = state.kept();
     if kept.state_dir.is_none() && kept.machines.is_empty() && !kept.is_confirmed {
-        let why = "No node was removed, because this state is from an earlier release";
-        return Err(format!("{why}: run `terraform apply` once, and then destroy."));
+        return Err(
+            "No node was removed, because this state is from an earlier release: run `terraform apply` once, and then destroy."
+                .to_owned(),
+        );
     }
     if kept.state_dir.is_some() || is_teardown() {
         return Ok(());

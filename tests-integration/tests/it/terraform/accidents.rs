@@ -6,7 +6,8 @@ use causeway_tests_integration::programs::output_of;
 use causeway_tests_integration::ssh::Site;
 use serde_json::{Value, json};
 
-use super::converge::{LIMIT, describe, expect_refusal, identities};
+use super::LIMIT;
+use super::converge::{describe, expect_refusal, identities};
 use super::day_two::Target as _;
 use super::ssh::region;
 

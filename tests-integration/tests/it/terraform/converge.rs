@@ -1,7 +1,5 @@
 //! What `terraform apply` of `fleets/ssh` does in a team, and to servers that are not as it left them.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use causeway_client::Trust;
 use causeway_proto::id::RegionId;
@@ -11,11 +9,11 @@ use causeway_tests_integration::files::write_program;
 use causeway_tests_integration::ssh::Site;
 use serde_json::{Value, json};
 
+use super::LIMIT;
 use super::day_two::Target as _;
 use super::ssh::{Fleet, region};
 use crate::example_policy::{is_connected, log_in};
 
-pub(super) const LIMIT: Duration = Duration::from_secs(900);
 const POLICY: &str = "[admission]\nsources = ['deny_file']\ndeny_file = 'deny'\n";
 
 /// The variables of a fleet with one node in each region, of which the first votes. All its paths are relative.

@@ -12,7 +12,7 @@ use causeway_tests_integration::programs::{is_installed, output_of};
 use causeway_tests_integration::ssh::Site;
 use serde_json::{Value, json};
 
-use super::converge::LIMIT;
+use super::LIMIT;
 use super::day_two::Target as _;
 use super::packet_across;
 use super::ssh::{Fleet, region};

@@ -6,7 +6,8 @@ use causeway_tests_integration::programs::{Programs, other_build, output_of};
 use causeway_tests_integration::ssh::Site;
 use serde_json::{Value, json};
 
-use super::converge::{LIMIT, describe, drift, expect_refusal, identities};
+use super::LIMIT;
+use super::converge::{describe, drift, expect_refusal, identities};
 use super::day_two::Target as _;
 use super::root::Root;
 use super::ssh::{Fleet, region, release};

@@ -16,7 +16,7 @@ use causeway_tests_integration::programs::{Programs, repository};
 use causeway_tests_integration::ssh::{Machine, Site};
 use serde_json::{Value, json};
 
-use super::converge::LIMIT;
+use super::LIMIT;
 use super::day_two::Target;
 use super::packet_across;
 use super::root::Root;

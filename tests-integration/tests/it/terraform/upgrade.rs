@@ -7,7 +7,8 @@ use causeway_tests_integration::programs::{Programs, RELEASED_DIR_VARIABLE};
 use causeway_tests_integration::ssh::Site;
 use serde_json::json;
 
-use super::converge::{LIMIT, expect_refusal, identities};
+use super::LIMIT;
+use super::converge::{expect_refusal, identities};
 use super::day_two::Target as _;
 use super::ssh::{Fleet, region};
 use super::{Workspace, packet_across};
