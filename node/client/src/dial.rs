@@ -143,7 +143,7 @@ where
     };
     let mut in_dns = Vec::new();
     if matches!(address, NodeAddress::Dns) {
-        let found = tokio::net::lookup_host((host, endpoint.port)).await;
+        let found = causeway_dial::resolve(host, endpoint.port).await;
         in_dns.extend(found.map_err(|source| ConnectError::Resolve { host: host.to_owned(), source })?);
     }
     let chosen = choose(address, endpoint.port, &in_dns, of_family);

@@ -205,8 +205,7 @@ async fn stun_addr(node: &Node, family: Family) -> Option<SocketAddr> {
     if let Some(ip) = fixed {
         return Some(SocketAddr::new(ip, port));
     }
-    let mut found = tokio::net::lookup_host((node.host_name.as_str(), port)).await.ok()?;
-    found.find(|addr| of_family(&addr.ip()))
+    causeway_dial::resolve(&node.host_name, port).await.ok()?.into_iter().find(|addr| of_family(&addr.ip()))
 }
 
 /// Waits for a datagram, or forever without a socket. Returns 0 after an error, such as an ICMP port unreachable.

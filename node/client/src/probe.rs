@@ -4,7 +4,6 @@
 mod addresses;
 mod bridge;
 mod check;
-#[cfg(feature = "dns")]
 pub mod dns;
 mod https;
 #[doc(hidden)]

@@ -46,6 +46,8 @@ pub(crate) enum Transport {
         /// The TLS configuration for `https` URLs.
         tls: Arc<ClientConfig>,
     },
+    /// Over TCP, for `http` URLs only.
+    PlainTcp,
     /// Over this Unix socket, to a local daemon.
     Unix(PathBuf),
 }
@@ -154,21 +156,20 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        match self.transport.clone() {
-            Transport::Unix(path) => Box::pin(async move { Ok(Stream::new(UnixStream::connect(path).await?)) }),
-            Transport::Tcp { tls } => {
-                let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
-                let encrypted = uri.scheme_str() == Some("https");
-                let (port, user_timeout) = (uri.port_u16().unwrap_or(if encrypted { 443 } else { 80 }), self.user_timeout);
-                Box::pin(async move {
-                    let tls = encrypted.then(|| ServerName::try_from(host.clone())).transpose()?.map(|name| (tls, name));
-                    let places = causeway_dial::shortcut::to(&host, port).into_iter().chain([(&*host, port)]);
-                    let attempts = Vec::from_iter(places.map(|place| connect(place, tls.clone(), user_timeout)));
-                    let raced = causeway_dial::race(attempts, causeway_dial::HEAD_START).await;
-                    Ok(raced.map_err(|mut errors| errors.pop().unwrap_or_else(|| io::ErrorKind::NotFound.into()))?)
-                })
-            }
-        }
+        let tls = match self.transport.clone() {
+            Transport::Unix(path) => return Box::pin(async move { Ok(Stream::new(UnixStream::connect(path).await?)) }),
+            Transport::Tcp { tls } => Some(tls).filter(|_| uri.scheme_str() == Some("https")),
+            Transport::PlainTcp => None,
+        };
+        let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
+        let (port, user_timeout) = (uri.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 }), self.user_timeout);
+        Box::pin(async move {
+            let tls = tls.map(|tls| ServerName::try_from(host.clone()).map(|name| (tls, name))).transpose()?;
+            let places = causeway_dial::shortcut::to(&host, port).into_iter().chain([(&*host, port)]);
+            let attempts = Vec::from_iter(places.map(|place| connect(place, tls.clone(), user_timeout)));
+            let raced = causeway_dial::race(attempts, causeway_dial::HEAD_START).await;
+            Ok(raced.map_err(|mut errors| errors.pop().unwrap_or_else(|| io::ErrorKind::NotFound.into()))?)
+        })
     }
 }
 
@@ -177,8 +178,8 @@ async fn connect(
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     user_timeout: Option<Duration>,
 ) -> io::Result<Stream> {
-    let addresses: Vec<_> = tokio::net::lookup_host((host, port)).await?.collect();
-    let tcp = timeout(CONNECT_TIMEOUT, causeway_dial::connect(&addresses[..])).await??;
+    let addresses = causeway_dial::resolve(host, port).await?;
+    let tcp = timeout(CONNECT_TIMEOUT, causeway_dial::connect_any(addresses)).await??;
     causeway_client::dialled::report(&tcp);
     tcp.set_nodelay(true)?;
     let Some((config, name)) = tls else {

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use causeway_client::Trust;
-use causeway_dial::shortcut;
+use causeway_dial::{resolve, shortcut};
 use causeway_proto::text::with_causes;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::{HeaderMap, LOCATION};
 use reqwest::{Client, ClientBuilder, RequestBuilder, StatusCode, Url, redirect};
-use tokio::net::lookup_host;
 
 use super::failure::Failure;
 
@@ -39,27 +38,32 @@ pub(crate) fn below<'a>(base: &Url, path: impl IntoIterator<Item = &'a str>) -> 
 pub(crate) fn client(base: &Url, trust: Option<Trust>, timeout: Duration) -> Result<Client, Failure> {
     let host = base.host_str().unwrap_or_default();
     match base.port_or_known_default().and_then(|port| Some(Shortcut { direct: shortcut::to(host, port)?, public_port: port })) {
-        Some(shortcut) => build_client(Client::builder().no_proxy().dns_resolver(shortcut), trust, timeout),
-        None if is_loopback(host) => build_client(Client::builder().no_proxy(), trust, timeout),
-        None => build_client(Client::builder(), trust, timeout),
+        Some(shortcut) => build_client(Client::builder().no_proxy(), Some(shortcut), trust, timeout),
+        None if is_loopback(host) => build_client(Client::builder().no_proxy(), None, trust, timeout),
+        None => build_client(Client::builder(), None, trust, timeout),
     }
 }
 
-/// A resolver that returns a container's direct address (from `CAUSEWAY_CONNECT_TO`) before its public addresses, which may not
-/// work from another container on the same server.
+/// A container's direct address (from `CAUSEWAY_CONNECT_TO`). It is tried before its public addresses, which may not work from
+/// another container on the same server.
+#[derive(Clone, Copy)]
 struct Shortcut {
     direct: (&'static str, u16),
     public_port: u16,
 }
 
-impl Resolve for Shortcut {
+struct Resolver(Option<Shortcut>);
+
+impl Resolve for Resolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let Self { direct, public_port } = *self;
+        let shortcut = self.0;
         Box::pin(async move {
-            let (direct, public) = tokio::join!(lookup_host(direct), lookup_host((name.as_str().to_owned(), public_port)));
-            let addresses: Addrs = match direct {
-                Ok(direct) => Box::new(direct.chain(public.into_iter().flatten())),
-                Err(_) => Box::new(public?),
+            let Some(Shortcut { direct: (host, port), public_port }) = shortcut else {
+                return Ok(Box::new(resolve(name.as_str(), 0).await?.into_iter()) as Addrs);
+            };
+            let addresses: Addrs = match tokio::join!(resolve(host, port), resolve(name.as_str(), public_port)) {
+                (Ok(direct), public) => Box::new(direct.into_iter().chain(public.into_iter().flatten())),
+                (Err(_), public) => Box::new(public?.into_iter()),
             };
             Ok(addresses)
         })
@@ -68,12 +72,18 @@ impl Resolve for Shortcut {
 
 /// As [`client`], but it never uses a proxy.
 pub(crate) fn direct_client(timeout: Duration) -> Result<Client, Failure> {
-    build_client(Client::builder().no_proxy(), None, timeout)
+    build_client(Client::builder().no_proxy(), None, None, timeout)
 }
 
-fn build_client(builder: ClientBuilder, trust: Option<Trust>, timeout: Duration) -> Result<Client, Failure> {
+fn build_client(
+    builder: ClientBuilder,
+    shortcut: Option<Shortcut>,
+    trust: Option<Trust>,
+    timeout: Duration,
+) -> Result<Client, Failure> {
     let trust = trust.map_or_else(Trust::system, Ok).context("failed to load the system's root certificates")?;
-    let client = builder.tls_backend_preconfigured(rustls::ClientConfig::clone(&trust.client_config()));
+    let client =
+        builder.dns_resolver(Resolver(shortcut)).tls_backend_preconfigured(rustls::ClientConfig::clone(&trust.client_config()));
     let client = client.redirect(redirect::Policy::none()).timeout(timeout).user_agent(format!("causeway/{}", crate::VERSION));
     Ok(client.build().context("failed to create an HTTP client")?)
 }

@@ -323,7 +323,7 @@ async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usiz
                 let (address, tls, permit) = (address.clone(), tls.clone(), permit());
                 async move {
                     permit?;
-                    let stream = causeway_dial::connect(address).await?;
+                    let stream = causeway_dial::connect(&address).await?;
                     stream.set_nodelay(true)?;
                     let name = ServerName::try_from(SERVER_NAME).map_err(std::io::Error::other)?;
                     tls.connect(name, stream).await.map(TokioIo::new)

@@ -3,29 +3,73 @@
 //!
 //! Internal to Causeway: this crate has no stable API.
 
+pub mod dns;
 pub mod shortcut;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// How long a connection attempt runs before the next one starts in parallel.
 pub const HEAD_START: Duration = Duration::from_millis(200);
 
-/// Connects to the address of `host` that answers first. The caller sets the time limit.
+/// The addresses of `host`, which is a name or an IP address. There is at least one.
 ///
 /// # Errors
-/// Returns the error of the lookup, or of the only address family. If both families fail, the message has the error of
-/// each.
-pub async fn connect(host: impl ToSocketAddrs) -> io::Result<TcpStream> {
+/// Returns the error of the lookup.
+pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(ip) = host.parse::<IpAddr>() {
+        return Ok(vec![(ip, port).into()]);
+    }
+    // Other systems have resolvers that work. Theirs also knows the interface of an address such as `fe80::1%eth0`.
+    if cfg!(not(target_os = "linux")) || host.contains('%') {
+        #[expect(clippy::disallowed_methods, reason = "this is the replacement")]
+        return Ok(tokio::net::lookup_host((host, port)).await?.collect());
+    }
+    // Boxed, because the lookup's future is large and most callers never run it.
+    let addresses = Box::pin(dns::Resolver::system().addresses(host)).await?;
+    Ok(addresses.into_iter().map(|ip| (ip, port).into()).collect())
+}
+
+/// As [`resolve`], for `HOST:PORT`.
+///
+/// # Errors
+/// Returns the error of the lookup, or that `place` has no port.
+pub async fn resolve_place(place: &str) -> io::Result<Vec<SocketAddr>> {
+    let parts = place.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, format!("invalid address {place:?}: expected HOST:PORT"));
+    let (host, port) = parts.ok_or_else(invalid)?;
+    resolve(host.trim_matches(['[', ']']), port).await
+}
+
+/// Connects to the address of `HOST:PORT` that answers first. The caller sets the time limit.
+///
+/// # Errors
+/// As [`resolve_place`] and [`connect_any`].
+pub async fn connect(place: &str) -> io::Result<TcpStream> {
+    connect_any(resolve_place(place).await?).await
+}
+
+/// As [`connect`], for a separate host and port.
+///
+/// # Errors
+/// As [`resolve`] and [`connect_any`].
+pub async fn connect_to(host: &str, port: u16) -> io::Result<TcpStream> {
+    connect_any(resolve(host, port).await?).await
+}
+
+/// Connects to the address that answers first.
+///
+/// # Errors
+/// Returns the error of the only address family. If both fail, the message has the error of each.
+pub async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let attempt = async |address: SocketAddr| TcpStream::connect(address).await.map_err(|error| (address, error));
-    let addresses = alternating(lookup_host(host).await?.collect());
-    race(addresses.into_iter().map(attempt), HEAD_START).await.map_err(describe)
+    race(alternating(addresses).into_iter().map(attempt), HEAD_START).await.map_err(describe)
 }
 
 /// Returns the first success, and drops the other attempts. Each starts when one has failed, or `head_start` after the previous.

@@ -14,6 +14,7 @@ mod neighbours;
 mod purge;
 mod recipes;
 mod replaced;
+mod resolver;
 mod restore;
 mod root;
 mod ssh;

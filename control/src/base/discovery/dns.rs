@@ -7,13 +7,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use causeway_dial::dns::{RData, Record, RecordType, Resolver};
 use futures::StreamExt;
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig};
-use hickory_resolver::lookup::Lookup;
-use hickory_resolver::net::NetError;
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::proto::rr::RData;
 use rand::Rng;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -30,9 +25,6 @@ pub const DNS_NAMES_MAX: usize = 16;
 const TARGETS_MAX: usize = 64;
 /// Maximum number of concurrent lookups per name.
 const LOOKUPS_AT_A_TIME: usize = 8;
-/// Timeout of one query to a DNS server. A failed query is retried `RETRIES` times.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRIES: usize = 2;
 const NAME_LEN_MAX: usize = 253;
 
 /// The intervals at which names are resolved again.
@@ -188,15 +180,9 @@ impl Watch {
 
     /// Resolves every name once. Returns the shortest TTL among the answers.
     async fn round(&mut self) -> Duration {
-        // The resolver is recreated each round, to pick up changes of the system configuration. It has no cache: this task
-        // tracks TTLs.
-        let resolver = resolver(&self.servers);
-        let answers = self.names.iter().map(|watched| async {
-            match &resolver {
-                Ok(resolver) => look_up(resolver, &watched.name).await,
-                Err(error) => Err(Failure::Failed(error.to_string())),
-            }
-        });
+        // Recreated each round, to pick up changes of the system configuration.
+        let resolver = if self.servers.is_empty() { Resolver::system() } else { Resolver::of_servers(&self.servers) };
+        let answers = self.names.iter().map(|watched| look_up(&resolver, &watched.name));
         let answers = futures::future::join_all(answers).await;
         let (mut ttl, mut failed) = (self.pace.ceiling, false);
         for (watched, answer) in self.names.iter_mut().zip(answers) {
@@ -253,9 +239,9 @@ impl Failure {
     }
 }
 
-impl From<NetError> for Failure {
-    fn from(error: NetError) -> Self {
-        if error.is_no_records_found() { Self::Empty } else { Self::Failed(error.to_string()) }
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Self {
+        if error.kind() == std::io::ErrorKind::NotFound { Self::Empty } else { Self::Failed(error.to_string()) }
     }
 }
 
@@ -264,28 +250,7 @@ struct Answer<T> {
     ttl: Duration,
 }
 
-fn resolver(servers: &[SocketAddr]) -> Result<TokioResolver, NetError> {
-    let mut builder = if servers.is_empty() {
-        TokioResolver::builder_tokio()?
-    } else {
-        let servers = servers.iter().map(|server| {
-            let at = |mut connection: ConnectionConfig| {
-                connection.port = server.port();
-                connection
-            };
-            NameServerConfig::new(server.ip(), true, vec![at(ConnectionConfig::udp()), at(ConnectionConfig::tcp())])
-        });
-        let config = ResolverConfig::from_parts(None, Vec::new(), servers.collect());
-        let mut builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-        builder.options_mut().use_hosts_file = ResolveHosts::Never;
-        builder
-    };
-    let options = builder.options_mut();
-    (options.timeout, options.attempts, options.cache_size) = (ANSWER_TIMEOUT, RETRIES, 0);
-    builder.build()
-}
-
-async fn look_up(resolver: &TokioResolver, name: &DnsName) -> Result<Answer<SocketAddr>, Failure> {
+async fn look_up(resolver: &Resolver, name: &DnsName) -> Result<Answer<SocketAddr>, Failure> {
     match name.port {
         Some(port) => {
             let Answer { addresses, ttl } = addresses_of(resolver, &name.name).await?;
@@ -296,10 +261,9 @@ async fn look_up(resolver: &TokioResolver, name: &DnsName) -> Result<Answer<Sock
 }
 
 /// The resolvable targets of an SRV name. Priority and weight are ignored, because a node contacts all seeds.
-async fn service(resolver: &TokioResolver, name: &str) -> Result<Answer<SocketAddr>, Failure> {
-    let records = resolver.srv_lookup(name).await?;
+async fn service(resolver: &Resolver, name: &str) -> Result<Answer<SocketAddr>, Failure> {
+    let records = resolver.records(name, RecordType::SRV).await?;
     let targets: BTreeSet<(String, u16)> = records
-        .answers()
         .iter()
         .filter_map(|record| match &record.data {
             // A service that is "decidedly not available" has the root as its target (RFC 2782).
@@ -328,30 +292,14 @@ async fn service(resolver: &TokioResolver, name: &str) -> Result<Answer<SocketAd
 }
 
 /// Resolves the IPv4 and IPv6 addresses of a host. Succeeds if either lookup returns an address.
-async fn addresses_of(resolver: &TokioResolver, host: &str) -> Result<Answer<IpAddr>, Failure> {
-    let (v4, v6) = tokio::join!(resolver.ipv4_lookup(host), resolver.ipv6_lookup(host));
-    let mut all = Answer { addresses: BTreeSet::new(), ttl: Duration::MAX };
-    let mut failure = Failure::Empty;
-    for answer in [v4, v6] {
-        match answer.map_err(Failure::from) {
-            Ok(records) => {
-                all.addresses.extend(records.answers().iter().filter_map(|record| match &record.data {
-                    RData::A(v4) => Some(IpAddr::V4(v4.0)),
-                    RData::AAAA(v6) => Some(IpAddr::V6(v6.0)),
-                    _ => None,
-                }));
-                all.ttl = all.ttl.min(ttl_of(&records));
-            }
-            Err(Failure::Empty) => {}
-            Err(failed) => failure = failed,
-        }
-    }
-    if all.addresses.is_empty() { Err(failure) } else { Ok(all) }
+async fn addresses_of(resolver: &Resolver, host: &str) -> Result<Answer<IpAddr>, Failure> {
+    let records = resolver.address_records(host).await?;
+    Ok(Answer { addresses: records.iter().filter_map(|record| record.data.ip_addr()).collect(), ttl: ttl_of(&records) })
 }
 
 /// The shortest TTL on the way to the answer, aliases included.
-fn ttl_of(records: &Lookup) -> Duration {
-    records.answers().iter().map(|record| Duration::from_secs(record.ttl.into())).min().unwrap_or(Duration::MAX)
+fn ttl_of(records: &[Record]) -> Duration {
+    records.iter().map(|record| Duration::from_secs(record.ttl.into())).min().unwrap_or(Duration::MAX)
 }
 
 #[cfg(test)]

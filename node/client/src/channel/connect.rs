@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 
 /// As [`TcpStream::connect`], but on Linux it also succeeds if the service has already sent a greeting and a reset.
 ///
@@ -11,7 +11,7 @@ use tokio::net::{TcpStream, lookup_host};
 /// Returns the error of the name lookup, or of the last address tried.
 pub async fn connect_service(place: &str) -> io::Result<TcpStream> {
     let mut outcome = Err(io::Error::new(io::ErrorKind::InvalidInput, "the name has no address"));
-    for address in lookup_host(place).await? {
+    for address in causeway_dial::resolve_place(place).await? {
         outcome = connect(address).await;
         if outcome.is_ok() {
             break;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::{Node, NodeAddress};
 use futures::future::join_all;
-use tokio::net::{TcpStream, UdpSocket, lookup_host};
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
 
 use super::{Check, STEP_TIMEOUT, Step};
@@ -16,12 +16,12 @@ use crate::dial::choose;
 /// The addresses of `node` that a client tries.
 pub async fn resolve(node: &Node) -> (Check, Vec<IpAddr>) {
     let uses_dns = node.ipv4() == NodeAddress::Dns || node.ipv6() == NodeAddress::Dns;
-    let found = if uses_dns { within_time(lookup_host((&*node.host_name, 0))).await.map(Vec::from_iter) } else { Ok(Vec::new()) };
+    let found = if uses_dns { within_time(causeway_dial::resolve(&node.host_name, 0)).await } else { Ok(Vec::new()) };
     let in_dns = found.as_deref().unwrap_or_default();
     let families = [choose(node.ipv4(), 0, in_dns, SocketAddr::is_ipv4), choose(node.ipv6(), 0, in_dns, SocketAddr::is_ipv6)];
     let addresses: Vec<IpAddr> = families.iter().flatten().map(SocketAddr::ip).collect();
     let check = match found {
-        Err(error) if addresses.is_empty() => Step::Dns.found(Code::DnsNoAddress, format_args!("{}: {error}", node.host_name)),
+        Err(error) if addresses.is_empty() => Step::Dns.found(Code::DnsNoAddress, error),
         _ if addresses.is_empty() => Step::Dns.found(Code::DnsNoAddress, "none in an address family that the map allows"),
         _ => Step::Dns.ok(addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ")),
     };

@@ -2,23 +2,17 @@
 
 use std::net::IpAddr;
 
-use hickory_resolver::config::{LookupIpStrategy, ResolveHosts};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::{ResolverBuilder, TokioResolver};
-use tokio::net::lookup_host;
-use tokio::time::timeout;
+use causeway_dial::dns::Resolver;
 
-use super::STEP_TIMEOUT;
-use super::addresses::within_time;
 use crate::dial::is_private;
 
 /// The addresses of `name` that are fit for a DERP map, in ascending order. /etc/hosts counts only if DNS has no answer.
 pub async fn publishable_addresses(name: &str) -> Vec<IpAddr> {
     let mut addresses = records(name).await;
     if addresses.is_empty()
-        && let Ok(found) = within_time(lookup_host((name, 0))).await
+        && let Ok(found) = causeway_dial::resolve(name, 0).await
     {
-        addresses.extend(found.map(|address| address.ip()));
+        addresses.extend(found.iter().map(|address| address.ip()));
     }
     addresses.retain(|address| is_publishable(*address));
     addresses.sort_unstable();
@@ -28,7 +22,7 @@ pub async fn publishable_addresses(name: &str) -> Vec<IpAddr> {
 
 /// The A and AAAA records of `name`, or none if the lookup fails. Ignores /etc/hosts, where many servers map their name to loopback.
 pub async fn records(name: &str) -> Vec<IpAddr> {
-    let found = query(TokioResolver::builder_tokio().ok(), name).await.unwrap_or_default();
+    let found = query(Some(Resolver::system()), name).await.unwrap_or_default();
     if found.iter().copied().any(is_private) {
         return query(upstream_resolver(), name).await.unwrap_or(found);
     }
@@ -38,24 +32,18 @@ pub async fn records(name: &str) -> Vec<IpAddr> {
 /// A resolver that queries the DNS servers behind systemd-resolved directly, because systemd-resolved itself answers from
 /// /etc/hosts and for the machine's own name.
 #[cfg(target_os = "linux")]
-fn upstream_resolver() -> Option<ResolverBuilder<TokioRuntimeProvider>> {
+fn upstream_resolver() -> Option<Resolver> {
     let text = causeway_secret_file::input::read_string("/run/systemd/resolve/resolv.conf").ok()?;
-    let (config, _) = hickory_resolver::system_conf::parse_resolv_conf(text).ok()?;
-    Some(TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()))
+    Resolver::parse(text.as_bytes()).ok()
 }
 
 #[cfg(not(target_os = "linux"))]
-const fn upstream_resolver() -> Option<ResolverBuilder<TokioRuntimeProvider>> {
+const fn upstream_resolver() -> Option<Resolver> {
     None
 }
 
-async fn query(resolver: Option<ResolverBuilder<TokioRuntimeProvider>>, name: &str) -> Option<Vec<IpAddr>> {
-    let mut builder = resolver?;
-    builder.options_mut().use_hosts_file = ResolveHosts::Never;
-    builder.options_mut().ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-    let resolver = builder.build().ok()?;
-    let answer = timeout(STEP_TIMEOUT, resolver.lookup_ip(format!("{}.", name.trim_end_matches('.')))).await.ok()?.ok()?;
-    Some(answer.iter().collect())
+async fn query(resolver: Option<Resolver>, name: &str) -> Option<Vec<IpAddr>> {
+    resolver?.without_hosts_file().addresses(&format!("{}.", name.trim_end_matches('.'))).await.ok()
 }
 
 /// Whether `address` belongs in a DERP map. It does not if it works only on this machine, on its local link, or inside a tailnet.

@@ -149,12 +149,12 @@ async fn connect(hop: &Hop) -> Result<(TcpStream, SocketAddr), ConnectError> {
     let unresolved = |source| ConnectError::Resolve { host: hop.place.host().to_owned(), source };
     let addresses: Vec<SocketAddr> = match hop.pinned {
         Some(addr) => vec![addr],
-        None => {
-            tokio::net::lookup_host((hop.place.host(), hop.place.port())).await.map_err(unresolved)?.take(ADDRESSES_MAX).collect()
-        }
+        None => causeway_dial::resolve(hop.place.host(), hop.place.port()).await.map_err(unresolved)?,
     };
-    let Some(&addr) = addresses.first() else { return Err(unresolved(io::ErrorKind::NotFound.into())) };
-    let dialled = timeout(DIAL_TIMEOUT, causeway_dial::connect(&addresses[..])).await;
+    // The last ones, because IPv6 comes first and this machine may have none.
+    let addresses = addresses[addresses.len().saturating_sub(ADDRESSES_MAX)..].to_vec();
+    let Some(&addr) = addresses.last() else { return Err(unresolved(io::ErrorKind::NotFound.into())) };
+    let dialled = timeout(DIAL_TIMEOUT, causeway_dial::connect_any(addresses)).await;
     let socket =
         dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|source| ConnectError::Dial { addr, source })?;
     let addr = socket.peer_addr().unwrap_or(addr);

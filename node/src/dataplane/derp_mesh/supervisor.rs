@@ -1,6 +1,5 @@
 //! Maintains the link to one upstream derper: dials, logs in, and redials when it closes.
 
-use std::io;
 use std::time::Duration;
 
 use causeway_client::{ClientBuilder, ConnectError, Endpoint, LoggedIn, WATCH_RETRY};
@@ -105,16 +104,13 @@ async fn log_in(parts: &DerpMeshParts, derper: &Derper) -> Result<LoggedIn, Conn
 /// Returns `endpoint` with the addresses of `dial_host`.
 async fn elsewhere(endpoint: &Endpoint, dial_host: &str) -> Result<Endpoint, ConnectError> {
     let resolve = |source| ConnectError::Resolve { host: dial_host.to_owned(), source };
-    let found: Vec<_> = tokio::net::lookup_host((dial_host, endpoint.port)).await.map_err(resolve)?.collect();
+    let found = causeway_dial::resolve(dial_host, endpoint.port).await.map_err(resolve)?;
     let mut endpoint = Endpoint { ipv4: NodeAddress::Disabled, ipv6: NodeAddress::Disabled, ..endpoint.clone() };
     for address in found.iter().rev() {
         match address.ip() {
             std::net::IpAddr::V4(ip) => endpoint.ipv4 = NodeAddress::Fixed(ip),
             std::net::IpAddr::V6(ip) => endpoint.ipv6 = NodeAddress::Fixed(ip),
         }
-    }
-    if found.is_empty() {
-        return Err(resolve(io::Error::new(io::ErrorKind::NotFound, "the host name has no address")));
     }
     Ok(endpoint)
 }

@@ -31,7 +31,8 @@ pub(super) async fn dial(
     alpn: Alpn,
 ) -> Result<(MeshStream, PeerIdentity), MeshTlsError> {
     let connect = |addr: String| async move {
-        let socket = timeout(CONNECT_TIMEOUT, causeway_dial::connect(addr))
+        let addresses = causeway_dial::resolve_place(&addr).await?;
+        let socket = timeout(CONNECT_TIMEOUT, causeway_dial::connect_any(addresses))
             .await
             .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         causeway_client::dialled::report(&socket);
@@ -41,7 +42,7 @@ pub(super) async fn dial(
     tls.dial(Some(node), addr, connect).await
 }
 
-fn tune(socket: &TcpStream) -> io::Result<()> {
+pub(super) fn tune(socket: &TcpStream) -> io::Result<()> {
     if distance::tune(socket) >= distance::NEAR {
         distance::enable_bbr(socket);
     }

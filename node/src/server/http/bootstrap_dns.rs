@@ -4,7 +4,6 @@
 pub(crate) mod config;
 
 use std::collections::{BTreeMap, HashSet};
-use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,14 +11,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use causeway_dial::dns::{RData, RecordType, Resolver};
 use causeway_proto::checks::Code;
 use causeway_secret_file::input;
 use futures::future::BoxFuture;
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{ConnectionConfig, LookupIpStrategy, NameServerConfig, ResolverConfig, ResolverOpts};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::proto::rr::RData;
-use hickory_resolver::system_conf::parse_resolv_conf;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use serde::Serialize;
@@ -78,43 +73,28 @@ impl SystemResolver {
     }
 
     /// Builds a resolver for each lookup, so that changes to the system configuration apply.
-    fn resolver(&self) -> Result<TokioResolver, String> {
-        let (config, mut options) = if self.servers.is_empty() {
-            let unreadable = |error: &dyn Display| format!("{}: {error}", self.system.display());
-            let text = input::read(&self.system, input::SMALL).map_err(|error| unreadable(&error))?;
-            parse_resolv_conf(text).map_err(|error| unreadable(&error))?
-        } else {
-            let server = |address: &SocketAddr| {
-                let mut connections = vec![ConnectionConfig::udp(), ConnectionConfig::tcp()];
-                connections.iter_mut().for_each(|connection| connection.port = address.port());
-                NameServerConfig::new(address.ip(), true, connections)
-            };
-            (ResolverConfig::from_parts(None, Vec::new(), self.servers.iter().map(server).collect()), ResolverOpts::default())
-        };
-        options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-        // Disable caching, so that each refresh queries the servers.
-        options.cache_size = 0;
-        let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).with_options(options);
-        builder.build().map_err(|error| error.to_string())
+    fn resolver(&self) -> Result<Resolver, String> {
+        if !self.servers.is_empty() {
+            return Ok(Resolver::of_servers(&self.servers));
+        }
+        let parsed = input::read(&self.system, input::SMALL).and_then(|text| Resolver::parse(&text));
+        parsed.map_err(|error| format!("{}: {error}", self.system.display()))
     }
 }
 
 impl Resolve for SystemResolver {
     fn addresses<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, String>> {
-        Box::pin(async move {
-            let found = self.resolver()?.lookup_ip(name).await.map_err(|error| error.to_string())?;
-            Ok(found.iter().collect())
-        })
+        Box::pin(async move { self.resolver()?.addresses(name).await.map_err(|error| error.to_string()) })
     }
 
     fn texts<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<String>, String>> {
         Box::pin(async move {
-            let found = self.resolver()?.txt_lookup(name).await.map_err(|error| error.to_string())?;
+            let found = self.resolver()?.records(name, RecordType::TXT).await.map_err(|error| error.to_string())?;
             let text = |data: &RData| match data {
                 RData::TXT(txt) => Some(String::from_utf8_lossy(&txt.txt_data.concat()).into_owned()),
                 _ => None,
             };
-            Ok(found.answers().iter().filter_map(|record| text(&record.data)).collect())
+            Ok(found.iter().filter_map(|record| text(&record.data)).collect())
         })
     }
 

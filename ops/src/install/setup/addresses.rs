@@ -25,12 +25,11 @@ pub(super) fn published(config: &Config) -> Vec<IpAddr> {
 }
 
 pub(super) async fn check_resolves(host: &str) -> Result<(), Failure> {
-    if tokio::net::lookup_host((host, 0)).await.is_err() {
-        return Err(Failure::Usage(format!(
-            "{host} has no address: create its DNS record first, or give the server's IP address"
-        )));
-    }
-    Ok(())
+    let advice = "create its DNS record first, or give the server's IP address";
+    causeway_dial::resolve(host, 0)
+        .await
+        .map(drop)
+        .map_err(|error| Failure::Usage(format!("{host} has no address ({error}): {advice}")))
 }
 
 /// Adds those addresses of the host name in `config` that pass `leads_here`, unless the operator has decided otherwise.

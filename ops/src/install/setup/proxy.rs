@@ -154,7 +154,7 @@ pub(crate) async fn await_port(host: &str, port: u16, wait: Duration) {
     let mut news = News::default();
     while Instant::now() < deadline {
         for host in ["127.0.0.1", host] {
-            if matches!(timeout(RETRY_PAUSE, causeway_dial::connect((host, port))).await, Ok(Ok(_))) {
+            if matches!(timeout(RETRY_PAUSE, causeway_dial::connect_to(host, port)).await, Ok(Ok(_))) {
                 return;
             }
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_client::probe::{self, Check};
-use causeway_proto::checks::Code;
+use causeway_proto::checks::{Code, Severity};
 use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_rpc::v1::{GetDerpMapRequest, Proof, RelayEndpoint, Verdict};
 use serde::Serialize;
@@ -149,7 +149,7 @@ async fn examine(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) ->
         fleet.nodes.iter().filter(|summary| summary.heard).filter_map(|summary| Some((summary.node.clone()?, summary)));
     let (own, summary) = nodes.find(|(node, _)| node.name == health.view_of).context("the node does not list itself")?;
     if let Some(finding) =
-        findings().find(|finding| finding.severity != "warning" || finding.code == Code::EntryPostponed.entry().name)
+        findings().find(|finding| finding.severity() != Severity::Warning || finding.code() == Some(Code::EntryPostponed))
     {
         return Ok(Err(finding.message.clone()));
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use causeway_client::probe::check_port;
 use causeway_proto::time::unix_us;
+use causeway_rpc::health::{LinkState, Server};
 use causeway_rpc::v1::{ClusterStatus, NodeRecord, NodeStatus};
 use causeway_rpc::wire::monitor::MapLink;
 use tokio::time::Instant;
@@ -71,10 +72,10 @@ impl Change<'_> {
         for link in &health.map_links {
             let mut has_lost_fleet = is_alone && (is_old_entry_gone || link.no_working_entry) && !has_fetched(link, &status);
             // This server cannot tell whether the old host still works from where the link is.
-            if is_alone && has_new_host && link.state == "alive" && !has_lost_fleet {
+            if is_alone && has_new_host && link.state() == LinkState::Alive && !has_lost_fleet {
                 has_lost_fleet = !await_fetch(operator, link).await?;
             }
-            if has_lost_fleet && !is_found_by_name && link.state != "finished" {
+            if has_lost_fleet && !is_found_by_name && link.state() != LinkState::Finished {
                 steps.push(if installation.is_in_volume {
                     relink_without_token(link)
                 } else {
@@ -114,7 +115,7 @@ impl Change<'_> {
     }
 
     async fn reconnect(&self, operator: &mut Operator, link: &MapLink) -> Result<String, Failure> {
-        let then = if link.server == "headscale" || link.server == "unknown" {
+        let then = if matches!(link.server(), Server::Headscale | Server::Unknown) {
             " Once it has written the new map, restart Headscale (`systemctl restart headscale`)."
         } else {
             ""
@@ -126,7 +127,7 @@ impl Change<'_> {
         let old_addresses = reach::dialled(&self.old).await;
         let is_here = link.address.parse().is_ok_and(|address| old_addresses.contains(&address));
         let place = if is_here { "its server, which shared the old address" } else { &link.address };
-        let flag = if link.server == "tailscale" { " --tailscale" } else { "" };
+        let flag = if link.server() == Server::Tailscale { " --tailscale" } else { "" };
         Ok(format!(
             "The link of network `{}` needs the new address. Run this on {}:\n\n    causeway link -{flag}\n\nIt asks for \
              this token:\n\n    {token}\n\nIt keeps its settings.{then} Finally, run `causeway token revoke {}` here.",

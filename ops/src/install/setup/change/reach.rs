@@ -89,6 +89,6 @@ pub(super) async fn dialled(config: &Config) -> Vec<IpAddr> {
         return addresses;
     }
     let host = config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default();
-    let found = tokio::net::lookup_host((host, 0)).await.into_iter().flatten();
-    found.map(|address| address.ip()).take(ADDRESSES_MAX).collect()
+    let found = causeway_dial::resolve(&host, 0).await.into_iter().flatten();
+    found.map(|address| address.ip()).rev().take(ADDRESSES_MAX).collect()
 }

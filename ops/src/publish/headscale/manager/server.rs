@@ -266,7 +266,7 @@ impl Server {
             return true;
         }
         let Some(address) = config.address() else { return false };
-        if !matches!(timeout(REQUEST_TIMEOUT, causeway_dial::connect(address)).await, Ok(Ok(_))) {
+        if !matches!(timeout(REQUEST_TIMEOUT, causeway_dial::connect(&address)).await, Ok(Ok(_))) {
             return false;
         }
         sleep(SETTLING).await;
