@@ -63,6 +63,8 @@ pub(crate) struct Software {
     pub(crate) protocol_version: i64,
     /// The DERP map entry that the client prefers: `NAME` or `NAME@REGION`, without the suffix that `causeway link` may append.
     pub(crate) ideal_node: Option<Box<str>>,
+    /// It reported this node as its home together with its login.
+    pub(crate) logs_in_at_home: bool,
 }
 
 /// When to next send a client back to the node that it prefers.

@@ -57,8 +57,13 @@ impl PeerGoneIndex {
     pub(crate) fn peer_gone(&self, source: NodePublic) {
         let subscribers = self.shard(&source).lock().remove(&source).unwrap_or_default();
         for connection in subscribers.values() {
-            // A connection that refuses the frame is closed.
-            let _refused = connection.send(Frame::PeerGone { peer: source, reason: PeerGoneReason::Disconnected });
+            let frame = |peer| Frame::PeerGone { peer, reason: PeerGoneReason::Disconnected };
+            if connection.facts.is_derper {
+                // A watcher needs it in order with PeerPresent. A connection that refuses the frame is closed.
+                let _refused = connection.send(frame(source));
+            } else {
+                connection.outbox.push_departure(source, frame);
+            }
         }
     }
 

@@ -195,6 +195,9 @@ impl Registry {
         self.activate(state);
         self.publish_home(facts.key, state);
         self.metrics.connected(&facts, state.connections.len() > 1);
+        if connection.is_preferred() {
+            self.metrics.home_changed(true, false);
+        }
         if let Some(evicted) = &evicted {
             self.metrics.disconnected(&evicted.facts, evicted.preferred.load(Ordering::Relaxed));
         }
@@ -373,6 +376,7 @@ impl Registry {
         ClientConnection {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             facts,
+            preferred: AtomicBool::new(software.logs_in_at_home),
             software,
             connected_at: now,
             connected_us: self.wall_us(),
@@ -382,7 +386,6 @@ impl Registry {
             shares_key: AtomicBool::new(false),
             has_newer: AtomicBool::new(false),
             is_active: AtomicBool::new(false),
-            preferred: AtomicBool::new(false),
             return_plan: Mutex::default(),
             known_us: AtomicU64::new(0),
             has_pending_check: AtomicBool::new(false),
@@ -395,13 +398,13 @@ impl Registry {
     }
 
     fn first_state(&self, connection: &Arc<ClientConnection>) -> Result<KeyState, RegisterError> {
-        let facts = &connection.facts;
+        let (facts, home) = (&connection.facts, connection.is_preferred());
         let rank = if facts.is_derper {
             None
         } else {
             // Insert before claiming, because the claim immediately attracts packets from other nodes.
             self.active.pin().insert(facts.key, Arc::clone(connection));
-            let Ok(rank) = self.parts.owner_log.claim(facts.key.into(), false, self.wall_us()) else {
+            let Ok(rank) = self.parts.owner_log.claim(facts.key.into(), home, self.wall_us()) else {
                 self.active.pin().remove(&facts.key);
                 // A watcher that just subscribed may have seen the entry.
                 self.watchers.gone(facts.key);
@@ -410,7 +413,7 @@ impl Registry {
             self.behind_derpers.connected(&facts.key);
             Some(rank)
         };
-        Ok(KeyState { connections: ClientSet::default(), rank, home: false, rate: KeyBucket::default() })
+        Ok(KeyState { connections: ClientSet::default(), rank, home, rate: KeyBucket::default() })
     }
 
     /// Publishes the set's active connection to the router and to the connections' flags.

@@ -1,7 +1,7 @@
 //! The bounded outgoing queues of a connection (control, liveness and data), and the memory budget that all connections share.
 //!
-//! The router pushes and the connection's writer pops. A push never blocks: a full liveness or data queue drops its oldest
-//! packet, and a full control queue closes the connection.
+//! The router pushes and the connection's writer pops. A push never blocks: a full liveness or data queue drops the oldest
+//! packet of its largest sender, and a full control queue closes the connection.
 
 mod budget;
 mod codel;
@@ -10,11 +10,12 @@ mod pause;
 mod state;
 mod waiting;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use causeway_proto::key::NodePublic;
 use causeway_proto::limits::PACKET_LEN_MAX;
 use causeway_proto::packet::{Class, RoutedPacket};
 use parking_lot::Mutex;
@@ -27,7 +28,7 @@ pub(crate) use crate::dataplane::limits::config::CLIENT_QUEUE_BYTES;
 use crate::dataplane::limits::config::Limits;
 pub(crate) use budget::MemoryBudget;
 use flows::Flows;
-use state::Queues;
+use state::{Departures, Queues};
 pub(crate) use waiting::Parcel;
 use waiting::Waiting;
 
@@ -176,7 +177,7 @@ impl<C, P> Batch<C, P> {
 /// The most control frames in one batch, so that a watcher's initial list leaves room for packets.
 const BATCH_CONTROL: usize = 256;
 
-/// The capacity that an idle connection's control queue keeps after a burst.
+/// The control frames and data flows that an idle connection keeps room for.
 const IDLE_CAPACITY: usize = 4;
 
 impl<C, P: Parcel> Outbox<C, P> {
@@ -208,6 +209,16 @@ impl<C, P: Parcel> Outbox<C, P> {
         queues.control.push_back(frame);
         self.wake(&mut queues);
         Ok(())
+    }
+
+    /// Queues the notice that `peer` has left, once. These do not count towards the limit of the control queue, because the
+    /// receiver does not cause them. Its subscriptions bound them.
+    pub(crate) fn push_departure(&self, peer: NodePublic, frame: fn(NodePublic) -> C) {
+        let mut queues = self.queues.lock();
+        if !queues.closed && !queues.finishing {
+            queues.departures.get_or_insert_with(|| Box::new(Departures { peers: BTreeSet::new(), frame })).peers.insert(peer);
+            self.wake(&mut queues);
+        }
     }
 
     /// Queues the answer to a ping. Returns false if one is already queued, or the connection is closed.
@@ -334,8 +345,7 @@ impl<C, P: Parcel> Outbox<C, P> {
             return false;
         }
         batch.pong = queues.pong.take();
-        let control = queues.control.len().min(BATCH_CONTROL);
-        batch.control.extend(queues.control.drain(..control));
+        queues.pop_control(BATCH_CONTROL, batch);
         let held = queues.held;
         let max_bytes = match queues.bytes {
             _ if queues.paused => 0,
@@ -357,6 +367,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         if queues.writer_sleeps && !queues.paces {
             queues.control.shrink_to(IDLE_CAPACITY);
             queues.liveness.shrink_to(0);
+            queues.data.shrink_to(IDLE_CAPACITY);
         }
         let goes_on = !(queues.writer_sleeps && queues.finishing);
         drop(guard);
@@ -392,15 +403,17 @@ impl<C, P: Parcel> Outbox<C, P> {
         self.shared.accounting.dropped_from_queue(DropReason::GoneDisconnected, dropped);
         self.shared.budget.give_back(std::mem::take(&mut queues.held));
         (queues.bytes, queues.uncopied) = (0, 0);
-        queues.control = VecDeque::new();
-        queues.liveness = VecDeque::new();
-        queues.data = Flows::new();
+        (queues.control, queues.departures) = (VecDeque::new(), None);
+        (queues.liveness, queues.data) = (Flows::new(), Flows::new());
         self.wakes.notify_one();
     }
 
     /// Drops packets until one of `class` and `cost` fits. Returns false if it cannot fit.
     fn make_room(&self, queues: &mut Queues<C, P>, class: Class, cost: usize) -> bool {
         let cap = if self.limits.shrinks { self.shared.budget.cap(self.limits.bytes) } else { self.limits.bytes };
+        if cost > cap {
+            return false;
+        }
         let mut dropped = Leaving::default();
         let fits = loop {
             let (len, max) = match class {
@@ -410,14 +423,11 @@ impl<C, P: Parcel> Outbox<C, P> {
             if len < max && queues.bytes + cost <= cap {
                 break true;
             }
-            // A queue at its packet limit drops its own oldest. At the byte limit, data goes first because it matters least.
-            let own_is_full = len >= max;
-            let from =
-                if class == Class::Liveness && (own_is_full || queues.data.is_empty()) { Class::Liveness } else { Class::Data };
-            let victim = match from {
-                Class::Liveness => queues.liveness.pop_front(),
-                Class::Data => queues.data.pop_from_largest(),
-            };
+            // A queue at its packet limit drops its own. At the byte limit, the largest flow of either queue does.
+            let mut is_liveness_larger =
+                || queues.liveness.largest().unwrap_or_default().0 > queues.data.largest().unwrap_or_default().0;
+            let from_liveness = if len >= max { class == Class::Liveness } else { is_liveness_larger() };
+            let victim = if from_liveness { queues.liveness.pop_from_largest() } else { queues.data.pop_from_largest() };
             let Some(victim) = victim else { break false };
             queues.left(&victim);
             self.shared.budget.give_back(victim.held());
@@ -441,7 +451,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         if queues.uncopied < UNCOPIED_MAX && budget.take_spare(Waiting::uncopied_cost(packet)) {
             return Some(false);
         }
-        if !budget.take(Waiting::cost_of(packet)) {
+        if !budget.take(Waiting::copied_cost(packet)) {
             return None;
         }
         packet.payload_mut().detach();

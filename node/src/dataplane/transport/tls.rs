@@ -111,7 +111,10 @@ impl TlsSocket {
             ready!(Pin::new(&mut self.socket).poll_read(cx, &mut read))?;
             let end = kept + read.filled().len();
             if end == kept {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer did not send close_notify")));
+                // Tailscale's clients send no `close_notify`. Every protocol above has its own framing, which shows a truncation.
+                self.session.peer_has_closed = kept == 0 && !self.session.tls.is_handshaking();
+                let truncated = || io::Error::new(io::ErrorKind::UnexpectedEof, "closed during a TLS handshake or record");
+                return Poll::Ready(self.session.peer_has_closed.then_some(()).ok_or_else(truncated));
             }
             if kept > 0 {
                 records[..kept].copy_from_slice(&std::mem::take(&mut self.incomplete));

@@ -114,10 +114,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketStream<Io> {
             if let Some(code) = this.decoder.closed() {
                 return Poll::Ready(ended(code));
             }
-            match ready!(Pin::new(&mut this.io).poll_read(cx, buf)) {
-                Err(error) if this.half_close && error.kind() == io::ErrorKind::UnexpectedEof => {}
-                read => read?,
-            }
+            ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
             let read = buf.filled().len() - before;
             if read == 0 {
                 return Poll::Ready(if this.decoder.is_at_border() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) });

@@ -8,12 +8,14 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use causeway_client::probe::DOCTOR_APP_NAME;
+use causeway_proto::derp::frame::FrameType;
 use causeway_proto::derp::handshake::Step;
 use causeway_proto::derp::handshake::server::{Login, LoginError, PendingLogin, ServerHandshake, ServerSession};
 use causeway_proto::derp::info::{ServerInfo, to_app_name};
 use causeway_proto::derp::upgrade::switching_protocols;
 use causeway_proto::derpmap::cross_listing::SUFFIX_SEPARATOR;
 use causeway_proto::network::NetworkId;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -205,7 +207,9 @@ impl DerpServer {
             round_trip: stream.io.socket().map(distance::tune).unwrap_or_default(),
         };
         let ideal_node = stream.ideal_node.take_if(|name| name.len() <= IDEAL_NODE_LEN_MAX).as_deref().map(without_suffix);
-        let software = Software { app_name: app_name.as_str().into(), protocol_version: login.info.version, ideal_node };
+        let logs_in_at_home = has_reported_home(&mut stream.io, &mut stream.buffered).await?;
+        let software =
+            Software { app_name: app_name.as_str().into(), protocol_version: login.info.version, ideal_node, logs_in_at_home };
         // Registered before the answer, so that whoever has the answer can be reached.
         let registration =
             self.parts.registry.register_with(facts, software, membership, self.parts.cancel.child_token(), now())?;
@@ -278,6 +282,16 @@ async fn read_login(
             return Err(AcceptError::Eof);
         }
     }
+}
+
+/// Whether NotePreferred has already arrived behind the login, so that one claim can carry both. The frame stays in `buffered`.
+async fn has_reported_home(io: &mut Transport, buffered: &mut BytesMut) -> io::Result<bool> {
+    if buffered.is_empty() {
+        // Lets the runtime see what has arrived during the login's cryptography.
+        tokio::task::yield_now().await;
+        io.read_buf(buffered).now_or_never().transpose()?;
+    }
+    Ok(buffered.starts_with(&[FrameType::NotePreferred as u8, 0, 0, 0, 1, 1]))
 }
 
 async fn answer_login(pending: PendingLogin, info: &ServerInfo, io: &mut Transport) -> io::Result<ServerSession> {

@@ -1,21 +1,23 @@
-//! The data queue. It serves flows round-robin, so that a bulk transfer does not delay the others on its connection (RFC 8290).
+//! A packet queue that serves its flows round-robin, and drops from the largest, so that a busy sender harms no other (RFC 8290).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
+
+use indexmap::IndexMap;
+use rustc_hash::FxBuildHasher;
 
 use super::codel::Codel;
 use super::waiting::{Parcel, Waiting};
 
-/// The number of hash buckets. Flows that collide share a bucket, and each keeps its order.
-const FLOWS: u64 = 64;
-
 /// The bytes that a flow may send per round: two full packets.
 const TURN_BYTES: isize = 3_000;
 
+/// Beyond this many flows, each returns the room that it does not use.
+const ROOMY_FLOWS_MAX: usize = 64;
+
 /// The packets from one sender to one receiver.
 #[derive(Debug)]
-struct Flow<P> {
-    number: u64,
+pub(super) struct Flow<P> {
     /// Never empty.
     packets: VecDeque<Waiting<P>>,
     bytes: usize,
@@ -24,16 +26,20 @@ struct Flow<P> {
     codel: Codel,
 }
 
-/// The queued packets by flow, in round-robin order.
+/// The queued packets by [`Parcel::flow`].
 #[derive(Debug)]
 pub(super) struct Flows<P> {
-    turns: VecDeque<Flow<P>>,
+    flows: IndexMap<u64, Flow<P>, FxBuildHasher>,
+    /// The index of the flow to serve. Past the end, a new round begins.
+    turn: usize,
+    /// The bytes and ID of every flow. Kept only from an overflow until the queue is empty, because it slows each packet.
+    by_size: BTreeSet<(usize, u64)>,
     len: usize,
 }
 
 impl<P: Parcel> Flows<P> {
     pub(super) const fn new() -> Self {
-        Self { turns: VecDeque::new(), len: 0 }
+        Self { flows: IndexMap::with_hasher(FxBuildHasher), turn: 0, by_size: BTreeSet::new(), len: 0 }
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -45,59 +51,102 @@ impl<P: Parcel> Flows<P> {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Waiting<P>> {
-        self.turns.iter().flat_map(|flow| &flow.packets)
+        self.flows.values().flat_map(|flow| &flow.packets)
+    }
+
+    /// Frees the room for more than `flows` flows.
+    pub(super) fn shrink_to(&mut self, flows: usize) {
+        if self.flows.capacity() > flows {
+            self.flows.shrink_to(flows);
+        }
     }
 
     /// A new flow gets room for the `tail_len` packets that follow its first.
     pub(super) fn push(&mut self, waiting: Waiting<P>, tail_len: usize) {
+        let (id, cost) = (waiting.packet.flow(), waiting.cost());
+        let room = if self.flows.len() < ROOMY_FLOWS_MAX { 1 + tail_len } else { 1 };
+        let flow = self.flows.entry(id).or_insert_with(|| Flow {
+            packets: VecDeque::with_capacity(room),
+            bytes: 0,
+            credit: TURN_BYTES,
+            codel: Codel::default(),
+        });
+        resize(&mut self.by_size, id, flow.bytes, flow.bytes + cost);
+        flow.bytes += cost;
+        flow.packets.push_back(waiting);
         self.len += 1;
-        let (number, cost) = (waiting.packet.flow() % FLOWS, waiting.cost());
-        if let Some(flow) = self.turns.iter_mut().find(|flow| flow.number == number) {
-            flow.bytes += cost;
-            flow.packets.push_back(waiting);
-            return;
-        }
-        let mut packets = VecDeque::with_capacity(1 + tail_len);
-        packets.push_back(waiting);
-        self.turns.push_back(Flow { number, packets, bytes: cost, credit: TURN_BYTES, codel: Codel::default() });
     }
 
     /// Pops the next packet, and returns whether CoDel drops it.
     pub(super) fn pop(&mut self, round_trip: Duration, now: Instant) -> Option<(Waiting<P>, bool)> {
-        while self.turns.front()?.credit <= 0 {
-            self.turns[0].credit += TURN_BYTES;
-            self.turns.rotate_left(1);
-        }
-        let flow = &mut self.turns[0];
+        let flow = self.next_flow()?;
         let first = flow.packets.front()?;
         let (waited, len) = (now.saturating_duration_since(first.since), first.packet.payload().len());
         let drops = flow.codel.drops(waited, len, flow.packets.len(), round_trip, now);
         if !drops {
             flow.credit -= first.cost().cast_signed();
         }
-        Some((self.take(0)?, drops))
+        Some((self.take(self.turn)?, drops))
     }
 
     /// Pops the next packet without applying CoDel.
     pub(super) fn pop_any(&mut self) -> Option<Waiting<P>> {
-        if self.turns.is_empty() { None } else { self.take(0) }
+        let flow = self.next_flow()?;
+        flow.credit -= flow.packets.front()?.cost().cast_signed();
+        self.take(self.turn)
+    }
+
+    /// The bytes and ID of the flow with the most bytes.
+    pub(super) fn largest(&mut self) -> Option<(usize, u64)> {
+        if self.by_size.is_empty() {
+            self.by_size.extend(self.flows.iter().map(|(id, flow)| (flow.bytes, *id)));
+        }
+        self.by_size.last().copied()
     }
 
     /// Pops the oldest packet of the flow with the most bytes.
     pub(super) fn pop_from_largest(&mut self) -> Option<Waiting<P>> {
-        // On a tie, the flow that is served first.
-        let (at, _) = self.turns.iter().enumerate().rev().max_by_key(|(_, flow)| flow.bytes)?;
-        self.take(at)
+        let (_, id) = self.largest()?;
+        self.take(self.flows.get_index_of(&id)?)
+    }
+
+    /// Advances the turn to a flow with credit.
+    fn next_flow(&mut self) -> Option<&mut Flow<P>> {
+        loop {
+            if self.turn >= self.flows.len() {
+                self.turn = 0;
+            }
+            let (_, flow) = self.flows.get_index_mut(self.turn)?;
+            if flow.credit > 0 {
+                return Some(&mut self.flows[self.turn]);
+            }
+            flow.credit += TURN_BYTES;
+            self.turn += 1;
+        }
     }
 
     fn take(&mut self, at: usize) -> Option<Waiting<P>> {
-        let flow = &mut self.turns[at];
+        let is_crowded = self.flows.len() > ROOMY_FLOWS_MAX;
+        let (id, flow) = self.flows.get_index_mut(at)?;
         let waiting = flow.packets.pop_front()?;
+        resize(&mut self.by_size, *id, flow.bytes, flow.bytes - waiting.cost());
         flow.bytes -= waiting.cost();
         if flow.packets.is_empty() {
-            self.turns.remove(at);
+            // The newest flow takes its index. Skip that one, or a stream of new flows could keep the turn.
+            self.flows.swap_remove_index(at);
+            self.turn = if self.flows.is_empty() { 0 } else { self.turn + usize::from(at == self.turn) };
+        } else if is_crowded && flow.packets.capacity() > 4 * flow.packets.len() {
+            flow.packets.shrink_to_fit();
         }
         self.len -= 1;
         Some(waiting)
+    }
+}
+
+/// Updates `by_size`, if it is kept.
+fn resize(by_size: &mut BTreeSet<(usize, u64)>, id: u64, from: usize, to: usize) {
+    if !by_size.is_empty() {
+        by_size.remove(&(from, id));
+        by_size.extend((to > 0).then_some((to, id)));
     }
 }

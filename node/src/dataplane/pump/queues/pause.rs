@@ -23,7 +23,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         queues.paused = false;
         let held = queues.held;
         let mut packets = Vec::with_capacity(queues.liveness.len() + queues.data.len());
-        while let Some(waiting) = queues.liveness.pop_front().or_else(|| queues.data.pop_any()) {
+        while let Some(waiting) = queues.liveness.pop_any().or_else(|| queues.data.pop_any()) {
             queues.left(&waiting);
             packets.push(waiting.packet);
         }

@@ -1,8 +1,9 @@
 //! What an outbox keeps behind its lock: the queued frames, their cost, and the writer's state.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use causeway_proto::key::NodePublic;
 use causeway_proto::packet::Class;
 
 use super::flows::Flows;
@@ -13,10 +14,17 @@ use crate::dataplane::pump::pacer::Pacer;
 use crate::dataplane::pump::wake;
 use crate::dataplane::pump::wireguard::is_bulk;
 
+/// The peers whose departure is yet to be written, and how to make a frame for one.
+pub(super) struct Departures<C> {
+    pub(super) peers: BTreeSet<NodePublic>,
+    pub(super) frame: fn(NodePublic) -> C,
+}
+
 pub(super) struct Queues<C, P> {
     pub(super) control: VecDeque<C>,
+    pub(super) departures: Option<Box<Departures<C>>>,
     pub(super) pong: Option<[u8; 8]>,
-    pub(super) liveness: VecDeque<Waiting<P>>,
+    pub(super) liveness: Flows<P>,
     pub(super) data: Flows<P>,
     /// The cost of both packet queues, which [`QueueLimits::bytes`] bounds.
     pub(super) bytes: usize,
@@ -44,8 +52,9 @@ impl<C, P: Parcel> Queues<C, P> {
     pub(super) fn new(control_max: usize) -> Self {
         Self {
             control: VecDeque::new(),
+            departures: None,
             pong: None,
-            liveness: VecDeque::new(),
+            liveness: Flows::new(),
             data: Flows::new(),
             bytes: 0,
             held: 0,
@@ -68,7 +77,7 @@ impl<C, P: Parcel> Queues<C, P> {
         self.held += waiting.held();
         self.uncopied += usize::from(!waiting.copied);
         match waiting.packet.payload().class() {
-            Class::Liveness => self.liveness.push_back(waiting),
+            Class::Liveness => self.liveness.push(waiting, tail_len),
             Class::Data => self.data.push(waiting, tail_len),
         }
     }
@@ -79,11 +88,21 @@ impl<C, P: Parcel> Queues<C, P> {
         self.uncopied -= usize::from(!waiting.copied);
     }
 
+    /// Moves up to `max` control frames to `batch`. Departures come last, so that no ping waits behind thousands.
+    pub(super) fn pop_control(&mut self, max: usize, batch: &mut Batch<C, P>) {
+        let queued = self.control.len().min(max);
+        batch.control.extend(self.control.drain(..queued));
+        if let Some(Departures { peers, frame }) = self.departures.as_deref_mut() {
+            batch.control.extend(std::iter::from_fn(|| peers.pop_first()).take(max - queued).map(*frame));
+            self.departures.take_if(|departures| departures.peers.is_empty());
+        }
+    }
+
     /// Moves liveness packets to `batch` until their cost reaches `budget`; the last may exceed it. Returns their cost.
     pub(super) fn pop_liveness(&mut self, budget: usize, batch: &mut Batch<C, P>) -> usize {
         let mut taken = 0;
         while taken < budget
-            && let Some(waiting) = self.liveness.pop_front()
+            && let Some(waiting) = self.liveness.pop_any()
         {
             self.left(&waiting);
             taken += batch.add(waiting);

@@ -59,18 +59,68 @@ fn a_full_lane_drops_its_own_oldest_and_keeps_order() {
 }
 
 #[test]
-fn full_bytes_take_the_oldest_data_before_liveness() {
+fn at_the_byte_limit_the_largest_flow_of_either_queue_loses() {
     let (outbox, shared) = outbox(QueueLimits { bytes: 3 * (1_000 + Waiting::<ClientPacket>::OVERHEAD), ..QueueLimits::CLIENT });
     for tag in 0..3 {
         assert_eq!(push(&outbox, &shared, packet(Class::Data, tag, 1_000)), Verdict::Queued);
     }
     assert_eq!(push(&outbox, &shared, packet(Class::Liveness, 9, 1_000)), Verdict::Queued);
     assert_eq!(tags(&pop(&outbox, usize::MAX)), [9, 1, 2]);
-    for tag in 0..3 {
+    assert_eq!(push(&outbox, &shared, packet_of(1, 9, 1_000)), Verdict::Queued);
+    for tag in 0..5 {
         assert_eq!(push(&outbox, &shared, packet(Class::Liveness, tag, 1_000)), Verdict::Queued);
     }
-    let refused = push(&outbox, &shared, packet(Class::Data, 9, 1_000));
-    assert_eq!(refused, Verdict::Dropped(DropReason::QueueTail), "data never pushes liveness out");
+    let oversized = push(&outbox, &shared, packet_of(2, 8, 9_000));
+    assert_eq!(oversized, Verdict::Dropped(DropReason::QueueTail), "what can never fit displaces nothing");
+    assert_eq!(tags(&pop(&outbox, usize::MAX)), [3, 4, 9], "a flood of disco packets displaces only itself");
+}
+
+#[test]
+fn quiet_senders_lose_nothing_beside_hundreds_of_busy_ones() {
+    for class in [Class::Liveness, Class::Data] {
+        let (outbox, shared) = outbox(QueueLimits::CLIENT);
+        let from = |sender: u8, len| ClientPacket { src: NodePublic::from_bytes([sender; 32]), ..packet(class, sender, len) };
+        let mut quiet = 0;
+        for _ in 0..50 {
+            for sender in (0..200).cycle().take(600) {
+                assert_eq!(push(&outbox, &shared, from(sender, 1_300)), Verdict::Queued);
+            }
+            for sender in 200..210 {
+                assert_eq!(push(&outbox, &shared, from(sender, 40)), Verdict::Queued);
+            }
+            quiet += tags(&pop(&outbox, 200 * 1_300)).iter().filter(|sender| **sender >= 200).count();
+        }
+        quiet += tags(&pop(&outbox, usize::MAX)).iter().filter(|sender| **sender >= 200).count();
+        assert!(shared.accounting.totals().dropped_for(DropReason::QueueHead) > 10_000);
+        assert_eq!(quiet, 500, "{class:?}");
+    }
+}
+
+#[test]
+fn a_stream_of_new_senders_does_not_starve_an_old_one() {
+    let (outbox, shared) = outbox(QueueLimits::CLIENT);
+    let mut served = Vec::new();
+    for (sender, tag) in [(1, 1), (0, 0), (0, 0)] {
+        assert_eq!(push(&outbox, &shared, packet_of(sender, tag, 1_000)), Verdict::Queued);
+    }
+    for sender in 2..6 {
+        assert_eq!(push(&outbox, &shared, packet_of(sender, sender, 1_000)), Verdict::Queued);
+        served.extend(tags(&pop(&outbox, 1)));
+    }
+    assert_eq!(served.iter().filter(|tag| **tag == 0).count(), 2, "{served:?}");
+}
+
+#[test]
+fn departures_are_written_once_each_and_never_close_the_connection() {
+    let (outbox, _) = outbox(QueueLimits::CLIENT);
+    for n in (0..4_000u32).cycle().take(8_000) {
+        let mut key = [0; 32];
+        key[..4].copy_from_slice(&n.to_be_bytes());
+        outbox.push_departure(NodePublic::from_bytes(key), |peer| u32::from_be_bytes(*peer.as_bytes().first_chunk().unwrap()));
+    }
+    assert_eq!(outbox.push_control(9_999), Ok(()));
+    let written: Vec<u32> = (0..20).flat_map(|_| pop(&outbox, 1).control).collect();
+    assert_eq!(written, Vec::from_iter([9_999].into_iter().chain(0..4_000)));
 }
 
 #[test]
@@ -315,7 +365,7 @@ fn a_burst_is_taken_until_the_lane_fills_or_a_packet_is_refused() {
     roomy.finish();
     assert_eq!(burst(&roomy), (Verdict::NotHere(packet(Class::Data, 0, 1_000)), 0));
 
-    let budget = MemoryBudget::new(3 * (1_000 + Waiting::<ClientPacket>::OVERHEAD));
+    let budget = MemoryBudget::new(3 * Waiting::copied_cost(&packet(Class::Data, 0, 1_000)));
     let shared = PumpShared { accounting: Arc::default(), budget: Arc::new(budget) };
     let tight = Outbox::new(QueueLimits::LINK, Neighbour::Node, shared.clone());
     assert_eq!(burst(&tight), (Verdict::Dropped(DropReason::QueueMemory), 3));

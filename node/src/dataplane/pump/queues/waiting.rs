@@ -1,10 +1,13 @@
 //! A queued packet and its memory cost.
 
+use std::hash::BuildHasher;
+use std::sync::LazyLock;
 use std::time::Instant;
 
+use causeway_proto::key_hash::KeyHash;
 use causeway_proto::packet::{ClientPacket, Payload, RoutedPacket};
 
-use crate::dataplane::forward::links::flow_hash;
+use super::flows::Flow;
 use crate::dataplane::pump::buffers;
 
 /// A packet that can be queued: a payload, and the header that its protocol or link needs.
@@ -15,7 +18,7 @@ pub trait Parcel: Send {
     /// The payload, so that it can be detached from its read chunk.
     fn payload_mut(&mut self) -> &mut Payload;
 
-    /// A hash that is the same for all packets from one sender to one receiver.
+    /// Identifies the packets from one sender to one receiver. Two flows collide with probability 2⁻⁶⁴, whatever their keys.
     fn flow(&self) -> u64;
 }
 
@@ -29,7 +32,9 @@ impl Parcel for ClientPacket {
     }
 
     fn flow(&self) -> u64 {
-        flow_hash(&self.src, &self.dst)
+        static HASHES: LazyLock<[KeyHash; 2]> = LazyLock::new(Default::default);
+        let [of_src, of_dst] = &*HASHES;
+        of_src.hash_one(self.src) ^ of_dst.hash_one(self.dst)
     }
 }
 
@@ -67,11 +72,16 @@ impl<P: Parcel> Waiting<P> {
 
     /// The most memory that it may pin.
     pub(super) fn held(&self) -> usize {
-        if self.copied { self.cost() } else { Self::uncopied_cost(&self.packet) }
+        if self.copied { Self::copied_cost(&self.packet) } else { Self::uncopied_cost(&self.packet) }
     }
 
     pub(super) fn cost_of(packet: &P) -> usize {
         packet.payload().len() + Self::OVERHEAD
+    }
+
+    /// Includes a flow, because each packet may be the only one of its sender.
+    pub(super) fn copied_cost(packet: &P) -> usize {
+        Self::cost_of(packet) + size_of::<Flow<P>>()
     }
 
     pub(super) fn uncopied_cost(packet: &P) -> usize {

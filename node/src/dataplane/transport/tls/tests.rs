@@ -100,10 +100,14 @@ async fn a_full_socket_holds_up_the_writer_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn an_end_without_close_notify_is_an_error() {
+async fn an_end_without_close_notify_is_an_error_only_inside_a_record() {
     let (mut server, client) = pair().await;
     drop(client);
-    assert_eq!(server.read_u8().await.unwrap_err().to_string(), "the peer did not send close_notify");
+    assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+    let (mut server, mut client) = pair().await;
+    client.get_mut().0.write_all(&[23, 3, 3]).await.unwrap();
+    drop(client);
+    assert_eq!(server.read(&mut [0]).await.unwrap_err().to_string(), "closed during a TLS handshake or record");
 }
 
 fn alert(error: &io::Error) -> AlertDescription {
