@@ -78,7 +78,7 @@ script-check:
 	@$(CC) -fsyntax-only -Wall -Wextra -Werror tests-integration/{bench/scale/slow_clock,runner/cpu_time}.c
 	if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
-	shellcheck --external-sources .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/runner/rustc tests-integration/interop/{clouds-go/build,grpc-python/check} ops/package/{cli,compile,dist,image,push,rootfs,tests/{docker*,emulated,image,journey*,machines}} ops/helm/tests/* ops/systemd/{tune,writable-paths} ops/web/{install,tests/run}
+	shellcheck --external-sources .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/runner/rustc tests-integration/interop/{*/build,grpc-python/check} ops/package/{cli,compile,dist,image,push,rootfs,tests/{docker*,emulated,image,journey*,machines}} ops/helm/tests/* ops/systemd/{tune,writable-paths} ops/web/{install,tests/run}
 	shellcheck --shell=sh ops/src/install/{machine/first-boot,apply/host/authorize}.sh
 	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key,policy.secretName=policy; else echo "skipped: helm is not installed"; fi
 
@@ -87,7 +87,7 @@ go-check:
 	@if ! command -v go >/dev/null; then echo "skipped: go is not installed"; exit 0; fi
 	. $(SCRIPTS)/go-env
 	cd tests-integration/interop/derp-go
-	unformatted=$$(go run cmd/gofmt -l chaos)
+	unformatted=$$(go run cmd/gofmt -l chaos ../grpc-go)
 	[ -z "$$unformatted" ] || { echo "run gofmt -w in $$PWD on: $$unformatted" >&2; exit 1; }
 	go vet ./chaos
 

@@ -50,7 +50,7 @@ func metaCertExact(t *trial) error {
 		return fmt.Errorf("the last certificate is %q, version %d", c.Subject.CommonName, version)
 	case c.SerialNumber.Int64() != 2:
 		return fmt.Errorf("serial %v, want 2", c.SerialNumber)
-	case c.Issuer.CommonName != c.Subject.CommonName || c.SignatureAlgorithm != x509.PureEd25519:
+	case c.Issuer.CommonName != c.Subject.CommonName || (c.SignatureAlgorithm != x509.PureEd25519 && c.SignatureAlgorithm != x509.ECDSAWithSHA256):
 		return fmt.Errorf("issuer %q, signed by %v", c.Issuer.CommonName, c.SignatureAlgorithm)
 	case len(c.Extensions) != 1 || !c.Extensions[0].Id.Equal([]int{2, 5, 29, 19}) || !c.Extensions[0].Critical || c.IsCA:
 		return fmt.Errorf("extensions are %v, want critical basic constraints alone, no CA", c.Extensions)

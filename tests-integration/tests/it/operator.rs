@@ -1,5 +1,6 @@
 //! The operator's command line on a fleet: what it prints, and how it ends.
 
+mod languages;
 mod python;
 pub(crate) mod remote;
 

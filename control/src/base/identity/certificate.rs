@@ -44,14 +44,21 @@ fn server_params(node: NodeId, now: SystemTime) -> CertificateParams {
     params
 }
 
-/// Issues a certificate with a new P-256 key for the operator port.
+/// A certificate chain for the operator port, and its key.
+pub(super) type ServerIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+
+/// Issues a certificate with a new P-256 key for the operator port. With `ecdsa_only`, its signature is P-256 too.
 ///
 /// gRPC's C core, which Python, C++ and Ruby use, does not accept the node's Ed25519 key in a handshake. The mesh accepts only
 /// Ed25519 keys, so this certificate cannot be used to impersonate the node there.
-pub(super) fn mint_for_operator_port(ca: &FleetCa, node: NodeId, now: SystemTime) -> (MintedCertificate, PrivateKeyDer<'static>) {
+pub(super) fn mint_for_operator_port(ca: &FleetCa, node: NodeId, ecdsa_only: bool, now: SystemTime) -> ServerIdentity {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("AWS-LC generates P-256 keys");
-    let certificate = server_params(node, now).signed_by(&key, ca.issuer()).expect("the fixed parameters are valid");
-    (MintedCertificate { der: certificate.into(), minted_at: now }, PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+    let (issuer, intermediate) = ecdsa_only.then(|| ca.ecdsa()).unzip();
+    let mut params = server_params(node, now);
+    // The two authorities have the same name.
+    params.use_authority_key_identifier_extension = true;
+    let certificate = params.signed_by(&key, issuer.as_ref().unwrap_or(ca.issuer())).expect("the fixed parameters are valid");
+    ([certificate.into()].into_iter().chain(intermediate).collect(), PrivateKeyDer::Pkcs8(key.serialize_der().into()))
 }
 
 impl MintedCertificate {

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector, TlsStream};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use super::certificate::{MESH_SERVER_NAME, MintedCertificate, mint_for_operator_port};
+use super::certificate::{MESH_SERVER_NAME, MintedCertificate, ServerIdentity, mint_for_operator_port};
 use super::sources::Sources;
 use super::{FleetCa, FleetTrust, NodeKey, PeerIdentity};
 use crate::base::platform::{self, ByteStream};
@@ -115,8 +115,6 @@ struct InForce {
     server_verifier: Arc<WebPkiServerVerifier>,
     client_verifier: Arc<dyn ClientCertVerifier>,
     certificate: Mutex<MintedCertificate>,
-    /// Minted at the first connection, because most nodes have no operator port.
-    for_operator_port: Mutex<Option<(MintedCertificate, PrivateKeyDer<'static>)>>,
 }
 
 /// The state that decides which peers' connections may stay open.
@@ -142,7 +140,7 @@ impl InForce {
         let client_verifier =
             WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider)).build().expect("there is at least one root");
         let certificate = Mutex::new(MintedCertificate::mint(&trust.current, key, SystemTime::now()));
-        Self { trust, server_verifier, client_verifier, certificate, for_operator_port: Mutex::default() }
+        Self { trust, server_verifier, client_verifier, certificate }
     }
 
     fn certificate(&self, key: &NodeKey) -> CertificateDer<'static> {
@@ -219,15 +217,16 @@ impl MeshTls {
         self.in_force.load().trust.current.certificate().clone()
     }
 
-    /// The certificate and its key for the operator port, under the current fleet CA.
+    /// As [`Self::ca_certificate`], for TLS libraries that refuse Ed25519.
     #[must_use]
-    pub fn server_certificate(&self) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
-        let (in_force, now) = (self.in_force.load(), SystemTime::now());
-        let mut minted = in_force.for_operator_port.lock();
-        minted.take_if(|(certificate, _)| certificate.is_stale(now));
-        let (certificate, key) =
-            minted.get_or_insert_with(|| mint_for_operator_port(&in_force.trust.current, self.key.node_id(), now));
-        (certificate.der.clone(), key.clone_key())
+    pub fn ecdsa_ca_certificate(&self) -> CertificateDer<'static> {
+        self.in_force.load().trust.current.ecdsa().1
+    }
+
+    /// A new certificate chain and key for the operator port, under the current fleet CA. That takes less time than a handshake.
+    #[must_use]
+    pub fn server_certificate(&self, ecdsa_only: bool) -> ServerIdentity {
+        mint_for_operator_port(&self.in_force.load().trust.current, self.key.node_id(), ecdsa_only, SystemTime::now())
     }
 
     /// Replaces the set of nodes that are refused although they hold the mesh key.

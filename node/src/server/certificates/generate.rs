@@ -7,8 +7,7 @@ use std::time::{Duration, SystemTime};
 use causeway_proto::derp::{PROTOCOL_VERSION, meta_cert};
 use causeway_proto::key::NodePublic;
 use rcgen::{
-    CertificateParams, CustomExtension, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, SanType,
-    SerialNumber,
+    CertificateParams, CustomExtension, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
 };
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
@@ -53,7 +52,7 @@ pub(super) fn meta_cert(server_key: &NodePublic, now: SystemTime) -> Result<Cert
     let mut not_a_ca = CustomExtension::from_oid_content(&[2, 5, 29, 19], vec![0x30, 0x00]);
     not_a_ca.set_criticality(true);
     params.custom_extensions = vec![not_a_ca];
-    Ok(params.self_signed(&KeyPair::generate_for(&PKCS_ED25519)?)?.into())
+    Ok(params.self_signed(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)?.into())
 }
 
 /// A certificate for `names`, which may include IP addresses. Clients pin it, so a replacement would change every client's map.

@@ -543,7 +543,7 @@ impl ServerCertificate {
         }
     }
 
-    /// When to order the next certificate: with a third of the lifetime left, or at once if there is none or it lacks a domain.
+    /// When to order the next certificate: before it expires, or at once if there is none or it lacks a domain.
     /// Additional names that the CA included are ignored.
     fn renewal_due(&self, client: &AcmeClient) -> SystemTime {
         let leaf = self.leaf().filter(|_| !self.placeholder.load(Ordering::Acquire));

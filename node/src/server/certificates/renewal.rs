@@ -17,10 +17,12 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
 /// unusable. CAs limit duplicate certificates: Let's Encrypt allows five per week.
 const NEXT_MAX: Duration = Duration::from_secs(48 * 3600);
 
-/// When to renew a certificate: with a third of its lifetime left, minus some jitter, so that nodes do not all renew together.
+/// When to renew a certificate: with a third of its lifetime left, or half if that is under ten days, as Let's Encrypt asks. Some
+/// jitter keeps nodes from all renewing together.
 pub(super) fn due(validity: &Validity) -> SystemTime {
     let lifetime = validity.lifetime();
-    validity.not_after - lifetime / 3 - lifetime.mul_f64(rand::rng().random_range(0.0..0.03))
+    let left = if lifetime < Duration::from_secs(10 * 24 * 3600) { lifetime / 2 } else { lifetime / 3 };
+    validity.not_after - left - lifetime.mul_f64(rand::rng().random_range(0.0..0.03))
 }
 
 /// When the next order is due.

@@ -149,7 +149,7 @@ async fn every_chain_ends_with_a_meta_cert_of_exactly_the_stock_shape() {
         assert_eq!(meta.issuer(), meta.subject());
         assert_eq!(meta.raw_serial(), [2]);
         assert_eq!(meta.version(), X509Version::V3);
-        assert_eq!(meta.public_key().algorithm.algorithm.to_id_string(), "1.3.101.112", "Ed25519");
+        assert_eq!(meta.public_key().algorithm.algorithm.to_id_string(), "1.2.840.10045.2.1", "Windows refuses Ed25519");
         let [extension] = meta.extensions() else { panic!("extensions: {:?}", meta.extensions()) };
         assert!(extension.critical && extension.value == [0x30, 0x00], "BasicConstraints, not a CA: {extension:?}");
         assert_eq!(extension.oid.to_id_string(), "2.5.29.19");

@@ -48,6 +48,10 @@ async fn interop_the_example_finds_a_client_and_mirrors_the_fleet_over_tls_and_t
     let reflected = python(dir.path(), "tests-integration/interop/grpc-python/reflect.py").args(&port).output().await?;
     assert_eq!(String::from_utf8_lossy(&reflected.stdout), "clients: 1\n", "{reflected:?}");
 
+    Running::start(python(dir.path(), "proto/rpc/examples/presence.py").arg("1".repeat(64)).args(&port))?
+        .until("not found")
+        .await?;
+
     let mut mirrors = Vec::new();
     for target in [&port[..], &socket] {
         let mut example = python(dir.path(), "proto/rpc/examples/presence.py");

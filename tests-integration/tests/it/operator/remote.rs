@@ -59,20 +59,20 @@ impl Credentials {
 }
 
 /// A program that keeps printing.
-pub(super) struct Running {
+pub(crate) struct Running {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
 impl Running {
-    pub(super) fn start(command: &mut Command) -> anyhow::Result<Self> {
+    pub(crate) fn start(command: &mut Command) -> anyhow::Result<Self> {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
         let lines = BufReader::new(child.stdout.take().context("no output")?).lines();
         Ok(Self { child, lines })
     }
 
     /// Skips its output up to a line that contains `part`.
-    pub(super) async fn until(mut self, part: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn until(mut self, part: &str) -> anyhow::Result<Self> {
         while let Some(line) = timeout(DEADLINE, self.lines.next_line()).await.with_context(|| format!("no `{part}`"))?? {
             if line.contains(part) {
                 return Ok(self);

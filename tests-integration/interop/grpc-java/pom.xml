@@ -1,0 +1,15 @@
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>invalid.causeway</groupId>
+  <artifactId>grpc-java</artifactId>
+  <version>1</version>
+  <properties><grpc>1.85.1</grpc><protobuf>4.36.2</protobuf></properties>
+  <dependencies>
+    <dependency><groupId>io.grpc</groupId><artifactId>grpc-netty-shaded</artifactId><version>${grpc}</version></dependency>
+    <dependency><groupId>io.grpc</groupId><artifactId>grpc-protobuf</artifactId><version>${grpc}</version></dependency>
+    <dependency><groupId>io.grpc</groupId><artifactId>grpc-stub</artifactId><version>${grpc}</version></dependency>
+    <dependency><groupId>io.grpc</groupId><artifactId>protoc-gen-grpc-java</artifactId><version>${grpc}</version><type>exe</type><classifier>${platform}</classifier></dependency>
+    <dependency><groupId>com.google.protobuf</groupId><artifactId>protobuf-java</artifactId><version>${protobuf}</version></dependency>
+    <dependency><groupId>com.google.protobuf</groupId><artifactId>protoc</artifactId><version>${protobuf}</version><type>exe</type><classifier>${platform}</classifier></dependency>
+  </dependencies>
+</project>
