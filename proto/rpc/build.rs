@@ -1,4 +1,5 @@
-//! Generates the messages, clients and servers of `schema/`. protox replaces a system `protoc`.
+//! Generates the messages, clients and servers of `schema/`, which is public, and of `mesh-schema/`, which only nodes use.
+//! protox replaces a system `protoc`.
 
 #![allow(clippy::disallowed_methods, reason = "a build reads its own files")]
 
@@ -19,21 +20,23 @@ const GROWING: [&str; 8] =
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 fn main() -> Result<()> {
-    generate(parse("schema")?, &PathBuf::from(env::var("OUT_DIR")?))
+    generate(parse(["schema", "mesh-schema"])?, &PathBuf::from(env::var("OUT_DIR")?))
 }
 
 /// Parses the files `ROOT/causeway/PACKAGE/*.proto`.
-fn parse(root: &str) -> Result<FileDescriptorSet> {
-    println!("cargo::rerun-if-changed={root}");
+fn parse(roots: [&str; 2]) -> Result<FileDescriptorSet> {
     let mut files = Vec::new();
-    for package in fs::read_dir(Path::new(root).join("causeway"))? {
-        for file in fs::read_dir(package?.path())? {
-            files.push(file?.path());
+    for root in roots {
+        println!("cargo::rerun-if-changed={root}");
+        for package in fs::read_dir(Path::new(root).join("causeway"))? {
+            for file in fs::read_dir(package?.path())? {
+                files.push(file?.path());
+            }
         }
     }
     files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
-    files.sort();
-    Ok(protox::compile(files, [root])?)
+    files.sort_by(|one, other| one.iter().skip(1).cmp(other.iter().skip(1)));
+    Ok(protox::compile(files, roots)?)
 }
 
 fn generate(schema: FileDescriptorSet, out: &Path) -> Result<()> {

@@ -17,8 +17,8 @@ use causeway_rpc::v1;
 use crate::base::discovery::NodeEntry;
 use crate::base::level::Feature;
 use crate::base::usability::Published;
-use crate::fleet::verdict::{Reach, Service, Verdict, against_readiness, judge};
-use crate::fleet::{CALL_TIMEOUT, Fleet, within};
+use crate::fleet::Fleet;
+use crate::fleet::verdict::{Evidence, Reach, Service, Verdict, against_readiness, judge};
 use crate::presence::view::OwnerStatus;
 use crate::raft::Group;
 pub use observations::ProbeTarget;
@@ -136,10 +136,21 @@ impl Status {
             let Some(node) = nodes.get(evidence.node) else { continue };
             evidence.faults.extend(findings.extract_if(.., |finding| finding.node == Some(node.id())));
             let verdict = judge(&evidence);
-            summaries.push(self.summary(node, seen, owners.get(&node.id()), &verdict));
+            summaries.push(self.summary(node, seen, owners.get(&node.id()), evidence, &verdict));
             findings.extend(verdict.findings);
         }
         (summaries, findings)
+    }
+
+    /// The members whose current claims this node does not know.
+    #[must_use]
+    pub fn unseen(&self) -> Vec<v1::UnseenNode> {
+        let (fleet, nodes) = (&self.fleet, self.fleet.directory.nodes());
+        // The claims of a node with only a reverse link arrive through Raft.
+        let gets_log = || fleet.raft_fault(self.own()).is_none() && (self.group().quorum || fleet.leader_elsewhere().is_some());
+        let is_seen = |node: NodeId| fleet.reach(node) >= Reach::Indirect || (fleet.has_reverse_link(node) && gets_log());
+        let unseen = nodes.others().filter(|node| node.admitted && !is_seen(node.id()));
+        unseen.map(|node| v1::UnseenNode { node_id: node.id().0, name: node.record.name.clone() }).collect()
     }
 
     /// Whether each node can take clients.
@@ -163,7 +174,14 @@ impl Status {
         relays.len() > 1 && relays.iter().all(|node| node.refusals.iter().any(|refusal| refusal.code == code))
     }
 
-    fn summary(&self, node: &NodeEntry, seen: &Seen, owner: Option<&OwnerStatus>, verdict: &Verdict) -> v1::NodeSummary {
+    fn summary(
+        &self,
+        node: &NodeEntry,
+        seen: &Seen,
+        owner: Option<&OwnerStatus>,
+        evidence: Evidence,
+        verdict: &Verdict,
+    ) -> v1::NodeSummary {
         let id = node.id();
         let role = match id {
             _ if seen.leader == Some(id) => v1::RaftRole::Leader,
@@ -186,6 +204,8 @@ impl Status {
             proofs: verdict.proofs.iter().copied().map(i32::from).collect(),
             unusable: verdict.service < Service::Usable,
             availability: verdict.availability.into(),
+            accepting: verdict.accepting.into(),
+            last_sighting: evidence.last_sighting,
         }
     }
 
@@ -233,10 +253,7 @@ impl Status {
         if status.leader_told || status.leader == 0 {
             return status;
         }
-        let answer = match self.fleet.client(NodeId(status.leader)) {
-            Ok(mut leader) => within(CALL_TIMEOUT, leader.get_leader_status(v1::GetLeaderStatusRequest {})).await,
-            Err(error) => Err(error),
-        };
+        let answer = self.fleet.leader_status().await;
         match answer {
             Ok(theirs) => {
                 for member in &mut status.members {

@@ -157,6 +157,7 @@ impl PeerChannels {
             MeshTlsError::NotAllowed(node) if node != self.inner.tls.identity().node_id => DialError::Evicted(node),
             MeshTlsError::WrongNode { expected, found } => DialError::WrongNode { expected, found },
             MeshTlsError::CertificateTime => DialError::Clock,
+            MeshTlsError::Io(ref error) if error.kind() == std::io::ErrorKind::ConnectionRefused => DialError::Refused,
             _ => DialError::Other(error.to_string()),
         };
         let cause = std::iter::successors(status.source(), |error| (*error).source()).find_map(|error| error.downcast_ref());

@@ -7,13 +7,15 @@ use std::time::Duration;
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::KeySpace;
+use causeway_proto::time::whole_ms;
+use causeway_rpc::v1::Sighting;
 use causeway_rpc::wire::peer::{Admission, Admits, DialFailure};
 use causeway_rpc::wire::tokens::RelayFacts;
 
 use super::{Fleet, now};
 use crate::base::discovery::{NodeEntry, NodeSet};
 use crate::base::reports::{Contact, DialError};
-use crate::fleet::verdict::{BrokenLink, Evidence, Observation, Reach, Verdict, is_closed, judge, readdress_step};
+use crate::fleet::verdict::{BrokenLink, Evidence, Observation, OffMesh, Reach, Verdict, is_closed, judge, readdress_step};
 use crate::raft::Group;
 use crate::raft::history::Branch;
 use crate::raft::map_state::is_relay;
@@ -51,6 +53,8 @@ impl Fleet {
         };
         let open_regions: BTreeSet<_> = nodes.iter().filter(is_open).map(NodeEntry::region_id).collect();
         let mut testimonies = self.testimonies(&nodes);
+        let members = || nodes.iter().filter(|member| member.admitted);
+        let sees_majority = 2 * members().filter(|member| self.reach(member.id()) > Reach::Down).count() > members().count();
 
         let evidence = |entry: &NodeEntry| {
             let (node, name) = (entry.id(), &entry.record.name);
@@ -82,16 +86,20 @@ impl Fleet {
             }
             let is_neighbour =
                 |other: &NodeEntry| other.id() != node && other.region_id() == entry.region_id() && is_open(&other);
-            let shares_region = nodes.iter().any(is_neighbour);
+            let has_reverse_link = link_failures.iter().any(|(_, failure)| failure.has_reverse_link);
+            let loses_packets = !has_reverse_link && nodes.iter().any(is_neighbour);
             // If no peer can dial this node, it counts itself as undialable too, unless that could take its whole region out of
             // the DERP map.
-            let is_undialable = node == self.own.id() && shares_region && link.is_some() && !self.is_dialled_by_any(&nodes);
+            let is_undialable = node == self.own.id() && loses_packets && link.is_some() && !self.is_dialled_by_any(&nodes);
             let facts = self.latest_relay_facts(node);
             let works_for_clients = facts.hears_clients && self.reports.reached_by_links.lock().contains_key(name);
             Evidence {
                 node,
                 name: name.clone(),
                 reach: if is_undialable { Reach::Undialable } else { reach },
+                off_mesh: self.off_mesh(entry),
+                last_sighting: self.last_sighting(entry),
+                sees_majority,
                 is_leased,
                 is_alone: nodes.len() == 1,
                 is_stun_only: !is_relay(&entry.record),
@@ -106,7 +114,7 @@ impl Fleet {
                 link: link.map(|fault| BrokenLink {
                     finding: finding(fault),
                     has_other_address: other_address.is_some(),
-                    shares_region,
+                    loses_packets,
                 }),
                 faults,
                 refusals: report.faults.clone(),
@@ -137,10 +145,28 @@ impl Fleet {
         }
     }
 
-    /// Whether `causeway link` has reached `node` since this node began failing to dial it.
-    pub(crate) fn is_still_reached_by_link(&self, node: &NodeEntry) -> bool {
-        let Some(reported_at) = self.reports.reached_by_links.lock().get(&node.record.name).copied() else { return false };
-        self.dial_failure(node.id()).is_some_and(|(_, since)| reported_at >= since + LINK_DETECTION_TIME)
+    /// The latest login at `node` since this node began failing to dial it: its own, or that of `causeway link`.
+    fn login_off_mesh(&self, node: &NodeEntry) -> Option<(&str, std::time::Instant)> {
+        let by_link = self.reports.reached_by_links.lock().get(&node.record.name).copied();
+        let by_link =
+            by_link.filter(|at| self.dial_failure(node.id()).is_some_and(|(_, since)| *at >= since + LINK_DETECTION_TIME));
+        let own = self.reports.isolated.lock().get(&node.id()).map(|at| (self.own.record.name.as_str(), *at));
+        own.or(by_link.map(|at| ("causeway link", at)))
+    }
+
+    pub(crate) fn off_mesh(&self, node: &NodeEntry) -> OffMesh {
+        let is_vacant = matches!(self.dial_failure(node.id()), Some((DialError::Refused | DialError::WrongNode { .. }, _)));
+        match self.login_off_mesh(node) {
+            Some(_) => OffMesh::Runs,
+            None if is_vacant || self.usability.of(node.id()).is_stopping => OffMesh::Gone,
+            None => OffMesh::Silent,
+        }
+    }
+
+    fn last_sighting(&self, node: &NodeEntry) -> Option<Sighting> {
+        let report = || Some((self.own.record.name.as_str(), self.reports.last_made_at(node.id())?));
+        let (observer, at) = self.login_off_mesh(node).or_else(report)?;
+        Some(Sighting { observer: observer.to_owned(), age_ms: whole_ms(now().saturating_duration_since(at)) })
     }
 
     /// Whether any running member can dial this node. A member that sends no reports is assumed to be able to.
@@ -243,7 +269,18 @@ impl Fleet {
             None if reach == Reach::Undialable => match other_address {
                 Some(source) => moved(node, source),
                 None => {
-                    "it is running, but its clients get no packets from here. Check its firewall and `advertise.mesh`".to_owned()
+                    let effect = if self.has_reverse_link(id) {
+                        "and packets to it use the connections that it has dialled"
+                    } else {
+                        "but its clients get no packets from here"
+                    };
+                    let is_own_fault = nodes.len() > 2 && nodes.others().all(|other| !self.view.hears(other.id()));
+                    let suspect = if is_own_fault {
+                        "This node can dial no other, so check its own outgoing firewall"
+                    } else {
+                        "Check its firewall and `advertise.mesh`"
+                    };
+                    format!("it is running, {effect}. {suspect}")
                 }
             },
             None if is_leased => "it is in maintenance".to_owned(),
@@ -255,15 +292,12 @@ impl Fleet {
                     "its watch stream is down. If this lasts, restart it, or if it is gone permanently, evict it (`causeway node evict {id}`)"
                 )
             }
-            None if self.reports.isolated.lock().contains(&id) => {
+            None if let Some((observer, _)) = self.login_off_mesh(node) => {
                 code = Code::LinkDown;
-                "it accepts logins, so it is running, but the mesh is blocked in both directions. Check the firewalls of both servers \
-                 and `advertise.mesh`; until then, no packet passes between its clients and those of this node".to_owned()
-            }
-            None if self.is_still_reached_by_link(node) => {
-                code = Code::LinkDown;
-                "a link reaches it, so it is running. Check the network between the two servers, including its MTU; until then, no \
-                 packet passes between its clients and those of this node".to_owned()
+                format!(
+                    "it accepts logins from `{observer}`, so it is running, but the mesh is blocked in both directions. Check the \
+                     firewalls of both servers, `advertise.mesh` and the path's MTU"
+                )
             }
             None if group.voters.iter().eq([&id]) => {
                 format!(

@@ -84,6 +84,7 @@ impl Fleet {
                 node_id: node.id().0,
                 error: shortened(&self.link_failure(node.id())?),
                 connects_from: self.other_address(node).map(|address| address.to_string()).unwrap_or_default(),
+                has_reverse_link: self.has_reverse_link(node.id()),
             })
         };
         let admission = *self.reports.admission.lock();
@@ -144,7 +145,10 @@ impl Fleet {
     fn update_routes(&self) {
         // Skip the route search in a full mesh: it takes quadratic time and would find nothing.
         let is_full_mesh = self.directory.nodes().others().all(|node| self.reach(node.id()) == Reach::Direct);
-        self.view.set_routes(&if is_full_mesh { BTreeMap::new() } else { distant_nodes(self.own.id(), &self.links()) });
+        let routes = if is_full_mesh { BTreeMap::new() } else { distant_nodes(self.own.id(), &self.links()) };
+        let mut reversed = self.reports.reverse_links.lock().clone();
+        reversed.retain(|node| self.has_reverse_link(*node));
+        self.view.set_routes(&routes, &reversed);
     }
 
     /// The nodes with a live watch stream. The list is cloned at once: the view publishes the list under its writer lock, so

@@ -118,6 +118,12 @@ impl Fleet {
         })
     }
 
+    /// Whether `node` runs, cannot be dialled, and gets packets on the connections that it has dialled.
+    pub(crate) fn has_reverse_link(&self, node: NodeId) -> bool {
+        let is_up = self.reports.reverse_links.lock().contains(&node);
+        is_up && (self.view.hears(node) || self.still_reports(node))
+    }
+
     /// Whether the process that now runs as `node` has sent a report.
     pub(crate) fn has_current_report(&self, node: NodeId) -> bool {
         // Only a watch stream shows a restart at once. Without one, the predecessor's report stays recent for a few seconds.

@@ -194,7 +194,8 @@ impl Fleet {
     pub(crate) async fn take_lease(&self, reason: Reason<'_>, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
         let lease = self.own_lease(reason);
         if self.may(Feature::Leases) || self.fleet_id().is_empty() {
-            return self.change(Change::Lease(lease), signed).await;
+            self.change(Change::Lease(lease), signed).await?;
+            return self.await_other_voters().await;
         }
         if let Some(refusal) = self.lease_refusal(&lease) {
             return Err(AdminError::Refused(refusal));

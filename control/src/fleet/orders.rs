@@ -181,6 +181,13 @@ impl Fleet {
                 let wanted = <[u8; 32]>::try_from(asked.remove.as_ref()).map(CertDigest::from_bytes);
                 dropped.kind == record::TX3 && wanted.is_ok_and(|wanted| wanted.to_string() == dropped.name)
             }
+            (Wish::ChangeWebhook(digest), Change::Secret(secret)) => {
+                secret.kind == record::WEBHOOK
+                    && self.records.unseal(secret).is_some_and(|url| *digest == Sha256::digest(url)[..])
+            }
+            (Wish::ChangeWebhook(digest), Change::DropSecret(dropped)) => {
+                dropped.kind == record::WEBHOOK && *digest == Sha256::digest("")[..]
+            }
             (Wish::ApplyPolicy(digest), Change::Policy(draft)) => *digest == Sha256::digest(draft.encode_to_vec())[..],
             (Wish::ChangeTokens(digest), Change::Tokens(change)) => *digest == Sha256::digest(change.encode_to_vec())[..],
             (Wish::Restore(digest), Change::Restore(items)) => *digest == Sha256::digest(items.encode_to_vec())[..],

@@ -3,7 +3,8 @@
 //!
 //! Each finding has a [`Subject`]. A broken mesh link or admission source is reported at a node, but is not that node's fault.
 //!
-//! [`judge`] is monotonic: a further fault never improves the verdict. `docs/operations/health.md` has the rules for operators.
+//! A node that may itself be cut off blames no other: its verdict is then "unknown". [`judge`] is monotonic: a further fault
+//! never improves the verdict. `docs/operations/health.md` has the rules for operators.
 
 mod moved;
 mod probes;
@@ -12,7 +13,7 @@ use std::collections::BTreeSet;
 
 use causeway_proto::checks::{Code, Finding, Severity, Subject};
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1::{self, Availability, Proof};
+use causeway_rpc::v1::{self, Accepting, Availability, Proof};
 
 pub use moved::readdress_step;
 pub(crate) use probes::Observation;
@@ -26,6 +27,16 @@ pub(crate) enum Reach {
     /// The node is reachable only through other nodes.
     Indirect,
     Direct,
+}
+
+/// What is known of a node whose reports do not arrive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OffMesh {
+    /// This node or `causeway link` has just logged in there.
+    Runs,
+    /// It has announced its shutdown, or its address refuses connections or leads to another node.
+    Gone,
+    Silent,
 }
 
 /// The state of a node's Raft log. Ordered from worst to best.
@@ -65,8 +76,8 @@ pub(crate) struct BrokenLink {
     pub(crate) finding: Finding,
     /// The node connects from another address than it advertises.
     pub(crate) has_other_address: bool,
-    /// The node's region has another relay that accepts clients. The clients of the two need the mesh to reach each other.
-    pub(crate) shares_region: bool,
+    /// The node's clients miss packets: its region has another relay, and the connections that it dials do not carry them.
+    pub(crate) loses_packets: bool,
 }
 
 /// Everything that is known about one node.
@@ -75,7 +86,11 @@ pub(crate) struct Evidence {
     pub(crate) node: NodeId,
     pub(crate) name: String,
     pub(crate) reach: Reach,
-    /// It holds a maintenance lease.
+    pub(crate) off_mesh: OffMesh,
+    pub(crate) last_sighting: Option<v1::Sighting>,
+    /// The observer reaches most members. Otherwise it may be the one that is cut off.
+    pub(crate) sees_majority: bool,
+    /// It holds a maintenance lease that explains an absence.
     pub(crate) is_leased: bool,
     /// It is the only node, so no other can probe it.
     pub(crate) is_alone: bool,
@@ -130,6 +145,7 @@ pub(crate) struct Verdict {
     /// How well the node serves a new client, including admission. The network in the best state decides.
     pub(crate) service: Service,
     pub(crate) availability: Availability,
+    pub(crate) accepting: Accepting,
     /// The checks that its current process passes.
     pub(crate) proofs: BTreeSet<Proof>,
     pub(crate) findings: Vec<Finding>,
@@ -163,7 +179,7 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     let is_cut_off = match evidence.reach {
         Reach::Down => true,
         // Clients dial the home region of their peers, so a region's only node serves them without the mesh.
-        Reach::Undialable => !probed.is_verified || evidence.link.as_ref().is_none_or(|link| link.shares_region),
+        Reach::Undialable => !probed.is_verified || evidence.link.as_ref().is_none_or(|link| link.loses_packets),
         Reach::Indirect | Reach::Direct => false,
     };
     let has_other_address = evidence.link.as_ref().is_some_and(|link| link.has_other_address);
@@ -184,7 +200,14 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     // A node that no other node reaches counts as at fault, even if only its mesh traffic is blocked.
     let is_own = |code: Code| code.subject() == Subject::Node || (code == Code::LinkDown && evidence.reach == Reach::Down);
     let has_own_fault = findings.iter().any(|finding| is_failure(finding) && is_own(finding.code));
-    let state = if has_own_fault || (admission < Service::Usable && evidence.reach > Reach::Down) {
+    let is_unknown =
+        evidence.reach == Reach::Down && !evidence.is_leased && !evidence.sees_majority && evidence.off_mesh != OffMesh::Gone;
+    if let Some(absence) = findings.first_mut().filter(|_| is_unknown && evidence.off_mesh == OffMesh::Silent) {
+        absence.message += ". This node cannot tell from here whether that one runs, because it reaches no majority of the fleet";
+    }
+    let state = if is_unknown {
+        v1::Verdict::Unknown
+    } else if has_own_fault || (admission < Service::Usable && evidence.reach > Reach::Down) {
         v1::Verdict::Failing
     } else if findings.iter().any(|finding| finding.severity == Severity::Maintenance) {
         v1::Verdict::Maintenance
@@ -223,7 +246,15 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     } else {
         Availability::Open
     };
-    Verdict { state, has_own_fault, listener, service: listener.min(admission), availability, proofs, findings }
+    let accepting = match availability {
+        Availability::Down if evidence.off_mesh == OffMesh::Runs => Accepting::Yes,
+        Availability::Down if is_unknown => Accepting::Unknown,
+        _ if !is_open || admission < Service::Usable || availability < Availability::CutOff => Accepting::No,
+        _ if evidence.has_clients || probed.is_verified => Accepting::Yes,
+        Availability::CutOff => Accepting::Unknown,
+        _ => Accepting::Unverified,
+    };
+    Verdict { state, has_own_fault, listener, service: listener.min(admission), availability, accepting, proofs, findings }
 }
 
 /// The findings that explain why the node is not fully connected or has not caught up. A broken mesh link counts as the node's

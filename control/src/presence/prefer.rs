@@ -18,7 +18,7 @@ pub enum Validity {
     Late,
     /// This peer, whose stream is live here, has a live stream from the owner or a route to it.
     Vouched(NodeId),
-    /// The owner's stream has never been live here in this epoch, and Raft has not fenced it.
+    /// Raft has not fenced the owner, whose stream has never been live here in this epoch, or whose packet link works anyway.
     Unfenced,
     /// The owner's stream was live here but has failed, and no peer reaches the owner.
     Lost,

@@ -51,16 +51,17 @@ pub(crate) fn start(mesh: Arc<Mesh>, policy: Arc<Enforcer>, probes: Probes, node
         while cancel.run_until_cancelled(status.tick(SAMPLE_INTERVAL)).await.is_some() {
             report_admission(&status);
             let mut before = std::mem::take(&mut links);
-            for link in mesh.status().into_iter().filter(|link| view.hears(link.node)) {
+            let all = mesh.status();
+            let reversed = all.iter().filter(|link| link.up && link.stripes_up == 0).map(|link| link.node).collect();
+            for link in all.into_iter().filter(|link| view.hears(link.node)) {
                 let damping = links.entry(link.node).or_insert(before.remove(&link.node).unwrap_or_default());
-                damping.sample(link.up);
-                if !link.up {
+                damping.sample(link.stripes_up > 0);
+                if link.stripes_up == 0 {
                     damping.error = if link.last_error.is_empty() { "it is stalled".to_owned() } else { link.last_error };
                 }
             }
-            status.set_dead_links(
-                links.iter().filter(|(_, link)| link.is_dead).map(|(node, link)| (*node, link.error.clone())).collect(),
-            );
+            let dead = links.iter().filter(|(_, link)| link.is_dead).map(|(node, link)| (*node, link.error.clone()));
+            status.set_packet_links(dead.collect(), reversed);
         }
     });
 }

@@ -187,6 +187,7 @@ impl Startup<'_> {
         let Core { identity, control, packets, .. } = core;
         let handles = ProtocolHandles::default();
         handles.register(core.networks.clone());
+        handles.register(Arc::clone(&core.networks.usage));
         handles.register(Arc::clone(&core.policy));
         Ok(NodeContext {
             control: self.runtimes.control().clone(),

@@ -163,6 +163,17 @@ impl Operator {
         .await
     }
 
+    /// Calls `ChangeWebhook`, with a signature if the request changes the URL.
+    pub(crate) async fn change_webhook(&mut self, request: v1::ChangeWebhookRequest) -> Answer<v1::Webhook> {
+        self.write(request, |mut this, mut request| async move {
+            if let Some(url) = &request.url {
+                request.signed = this.sign(Wish::ChangeWebhook(Sha256::digest(url).to_vec().into())).await?;
+            }
+            this.client.change_webhook(request).await
+        })
+        .await
+    }
+
     /// Calls `InitCluster`, with a signature if the request changes an existing fleet.
     ///
     /// # Errors

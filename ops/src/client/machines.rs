@@ -165,6 +165,8 @@ pub(crate) enum Login {
     Unknown,
     Valid,
     ExpiredIn(String),
+    /// The control server does not list the machine.
+    Unlisted,
 }
 
 impl Login {
@@ -172,8 +174,9 @@ impl Login {
     /// may have missed a new login. Only the client's own network counts, because another network's link may list any key.
     fn of(clients: &[Client]) -> Self {
         let network = clients.iter().max_by_key(|client| (client.connected, client.last_seen_us)).map(|client| &client.network);
-        let in_network = clients.iter().filter(|client| Some(&client.network) == network);
-        match in_network.filter_map(|client| client.expired_in.as_deref()).min() {
+        let mut in_network = clients.iter().filter(|client| Some(&client.network) == network);
+        match in_network.clone().filter_map(|client| client.expired_in.as_deref()).min() {
+            None if in_network.any(|client| client.unlisted) => Self::Unlisted,
             None => Self::Unknown,
             Some("") => Self::Valid,
             Some(server) => Self::ExpiredIn(clean_name(server)),
@@ -253,10 +256,13 @@ fn choose(typed: &str, Report { mut clients, unanswered, .. }: Report) -> Result
     match &keys[..] {
         [key] => Ok(key.clone()),
         [] => {
-            let silent =
-                Unanswered::list(&Unanswered::of(unanswered)).map(|nodes| format!("; these nodes did not answer: {nodes}"));
-            let hint = "expected a name from `causeway presence ls`, the start of a connected or refused key, or `nodekey:` and 64 hex digits";
-            Err(Failure::NotFound(format!("no machine is named {typed:?}: {hint}{}", silent.unwrap_or_default())))
+            if let Some(nodes) = Unanswered::list(&Unanswered::of(unanswered)) {
+                return Err(Failure::Unreachable(format!(
+                    "no node that answered knows a machine named {typed:?}, but these did not: {nodes}"
+                )));
+            }
+            let hint = "expected a name from `causeway presence ls`, a tailnet address, the start of a connected or refused key, or `nodekey:` and 64 hex digits";
+            Err(Failure::NotFound(format!("no machine is named {typed:?}: {hint}")))
         }
         _ => {
             let mut table = Table::new(["NAME", "USER", "CONNECTED TO", "KEY"]);
@@ -285,7 +291,7 @@ mod tests {
             id: id.to_owned(),
             name: "nas".to_owned(),
             user: "ann".to_owned(),
-            expires_us: None,
+            ..Default::default()
         };
         Client { machine: Some(machine), network: network.to_owned(), node: "a-1".to_owned(), connected, ..Client::default() }
     }

@@ -7,25 +7,15 @@ pub(crate) mod relays;
 use std::time::Duration;
 
 use anyhow::anyhow;
+pub(crate) use causeway_rpc::health::FleetState as State;
 use causeway_rpc::v1;
 use causeway_rpc::wire::monitor::{Finding, MapLink};
-use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::base::failure::Failure;
 use crate::base::poll::{Polled, poll_send};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, QUESTION_TIMEOUT};
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum State {
-    #[default]
-    Healthy,
-    /// Every problem is planned.
-    Maintenance,
-    Failing,
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
@@ -44,13 +34,8 @@ impl Summary {
     /// The fleet as the connected node sees it.
     pub(crate) async fn of_node(operator: &mut Operator) -> Result<Self, tonic::Status> {
         let (cluster, health) = operator.cluster_health().await?;
-        let state = match health.state.as_str() {
-            "healthy" => State::Healthy,
-            "maintenance" => State::Maintenance,
-            _ => State::Failing,
-        };
         Ok(Self {
-            state,
+            state: health.state(),
             problems: cluster.problems.clone(),
             view_of: Some(health.view_of),
             findings: health.findings,

@@ -8,3 +8,4 @@ pub(crate) mod presence;
 pub(crate) mod top;
 pub(crate) mod trace;
 pub(crate) mod ui;
+pub(crate) mod usage;

@@ -58,13 +58,20 @@ pub(crate) struct Entry {
     pub claims: Vec<Claim>,
     /// The key space, as `--space` takes it.
     pub space: &'static str,
+    /// The nodes that may have a claim which the connected node does not know.
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "serialize_names")]
+    pub unseen: Vec<v1::UnseenNode>,
+}
+
+pub(crate) fn serialize_names<S: serde::Serializer>(nodes: &[v1::UnseenNode], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(nodes.iter().map(|node| &node.name))
 }
 
 impl Entry {
     /// Asks a node for the claims on `key` in `space`.
     ///
     /// # Errors
-    /// [`Failure::NotFound`] if there are none. See [`Failure`] for the others.
+    /// [`Failure::NotFound`] if there are none, and no node is unseen. See [`Failure`] for the others.
     pub(crate) async fn fetch(operator: &mut Operator, key: KeyArg, space: Space, consistent: bool) -> Result<Self, Failure> {
         let request = v1::GetPresenceRequest { key: bytes_of(key), consistent, space: number(space) };
         Ok(Self::new(operator.get_presence(request).await?.into_inner(), space))
@@ -87,7 +94,7 @@ impl Entry {
             }
         };
         let claims = entry.claims.into_iter().map(claim).collect();
-        Self { key: text_of(asked, &entry.key), claims, space: asked.name() }
+        Self { key: text_of(asked, &entry.key), claims, space: asked.name(), unseen: entry.unseen }
     }
 
     /// Formats the entry as a table for people.

@@ -109,5 +109,9 @@ pub(crate) async fn fleet_ca_pem(operator: &mut Operator) -> anyhow::Result<Stri
     if status.fleet_ca_der.is_empty() {
         bail!("the node has no fleet CA: it runs standalone, without a mesh key");
     }
-    Ok(ca::certificate_pem(&status.fleet_ca_der))
+    Ok([status.fleet_ca_der, status.ecdsa_ca_der]
+        .iter()
+        .filter(|der| !der.is_empty())
+        .map(|der| ca::certificate_pem(der))
+        .collect())
 }

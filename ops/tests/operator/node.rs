@@ -56,7 +56,8 @@ fn summaries() -> Vec<v1::NodeSummary> {
         fenced: false,
         claims,
         feature_level: 2,
-        doors: Default::default(),
+        accepting: v1::Accepting::Yes.into(),
+        ..v1::NodeSummary::default()
     };
     vec![
         summary(record(A_1, "a-1", 901, "a"), v1::RaftRole::Leader, 0),
@@ -78,7 +79,7 @@ fn entry(space: i32) -> v1::PresenceEntry {
         node_name: "b-1".to_owned(),
         region_code: "b".to_owned(),
     };
-    v1::PresenceEntry { key: Bytes::copy_from_slice(&KEY), claims: vec![claim], space: space.into() }
+    v1::PresenceEntry { key: Bytes::copy_from_slice(&KEY), claims: vec![claim], space: space.into(), unseen: Vec::new() }
 }
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -230,7 +231,7 @@ impl Operator for Node {
     async fn count_presence(&self, request: Request<v1::CountPresenceRequest>) -> Result<Response<v1::PresenceCount>, Status> {
         let space = request.get_ref().space;
         let by_node = vec![v1::NodeClaims { node_id: B_1, name: "b-1".to_owned(), claims: 1234 }];
-        Ok(Response::new(v1::PresenceCount { keys: 1234, claims: 1234, home_claims: 1000, by_node, space }))
+        Ok(Response::new(v1::PresenceCount { keys: 1234, claims: 1234, home_claims: 1000, by_node, space, unseen: Vec::new() }))
     }
 
     async fn get_derp_map(&self, _: Request<v1::GetDerpMapRequest>) -> Result<Response<v1::DerpMapDocument>, Status> {
@@ -352,6 +353,10 @@ impl Operator for Node {
         _: Request<v1::GetQuicpipeStatusRequest>,
     ) -> Result<Response<v1::QuicpipeStatus>, Status> {
         Err(Status::not_found("the node has no quicpipe relay: quicpipe.listen is not set"))
+    }
+
+    async fn change_webhook(&self, _: Request<v1::ChangeWebhookRequest>) -> Result<Response<v1::Webhook>, Status> {
+        Err(Status::unimplemented(""))
     }
 
     async fn ping(&self, request: Request<v1::PingRequest>) -> Result<Response<v1::PingResponse>, Status> {

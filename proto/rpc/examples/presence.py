@@ -18,8 +18,11 @@ if files:
 else:
     node = OperatorStub(grpc.insecure_channel(target, options))
 
-entry = node.GetPresence(pb.GetPresenceRequest(key=bytes.fromhex(key.removeprefix("nodekey:"))), timeout=10)
-print("found at", *(claim.node_name for claim in entry.claims if claim.valid), flush=True)
+try:
+    entry = node.GetPresence(pb.GetPresenceRequest(key=bytes.fromhex(key.removeprefix("nodekey:"))), timeout=10)
+    print("found at", *(claim.node_name for claim in entry.claims if claim.valid), flush=True)
+except grpc.RpcError as error:
+    print("not found:" if error.code() == grpc.StatusCode.NOT_FOUND else "cannot tell:", error.details(), flush=True)
 
 while True:
     claims: set[tuple[bytes, int]] = set()
@@ -32,6 +35,8 @@ while True:
                 claims.discard((change.key, change.rank.node_id))
             elif change.change == "owner_lost":
                 claims = {claim for claim in claims if claim[1] != change.rank.node_id}
+            elif change.change == "unseen":
+                print("cannot see the clients of:", [node.name for node in change.unseen], flush=True)
             synced |= change.change == "synced"
             if synced:
                 print("connected:", len({client for client, _ in claims}), flush=True)

@@ -4,9 +4,10 @@
 
 #[doc(hidden)]
 pub mod audit;
-mod availability;
 mod calls;
 pub mod convert;
+#[doc(hidden)]
+pub mod health;
 mod host;
 #[doc(hidden)]
 pub mod invitations;

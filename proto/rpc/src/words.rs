@@ -40,6 +40,7 @@ words! {
     RaftRole: "RAFT_ROLE_",
     RaftState: "RAFT_STATE_",
     Verdict: "VERDICT_",
+    Accepting: "ACCEPTING_",
     Proof: "PROOF_",
     PresenceChangeKind: "PRESENCE_CHANGE_KIND_",
     HopRole: "HOP_ROLE_",

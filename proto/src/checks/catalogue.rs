@@ -133,8 +133,8 @@ catalogue! {
         "the DERP map probably has a mistake",
         "review what `causeway derpmap check` reports";
     DnsNoAddress, "dns_no_address", Failure,
-        "the host name has no address",
-        "create its A or AAAA record, or wait for caches to expire";
+        "DNS gives no address for the host name",
+        "create its A or AAAA record, or wait for caches to expire; if the lookup itself failed, check this machine's DNS servers";
     PortRefused, "port_refused", Failure,
         "nothing listens on the DERP port",
         "start the server and any reverse proxy, and compare its port with the map's; publish a container's port";
@@ -277,4 +277,7 @@ catalogue! {
     KeyListDoubtful, "key_list_doubtful", Warning,
         "a line of an allow list or a deny list may or may not be commented out, or is not UTF-8",
         "start the line with `# ` to remove its key, delete the mark before the key, or save the file as UTF-8; for a policy, then run `causeway policy apply`";
+    WebhookFailing, "webhook_failing", Warning,
+        "a node could not deliver its last message to the webhook, and no node has delivered one since",
+        "repair it, or set another URL; `causeway cluster webhook --test` then clears this warning";
 }

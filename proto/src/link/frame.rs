@@ -22,6 +22,7 @@ const NOT_HERE_LEN: usize = 32 + 32;
 /// network.
 const NETWORK_PACKET: u8 = 7;
 const NOT_HERE: u8 = 8;
+const DUPLEX: u8 = 9;
 
 const FLAG_TRACE: u8 = 0x01;
 const FLAG_FROM_DERPER: u8 = 0x02;
@@ -84,6 +85,8 @@ pub enum ControlFrame {
         /// The destination.
         dst: NodePublic,
     },
+    /// The dialling node accepts packets on this connection too.
+    Duplex,
 }
 
 /// A frame received on a mesh link.
@@ -120,7 +123,7 @@ impl From<Received> for LinkFrame {
             Received::Control(ControlFrame::Stale(stale)) => Self::Stale(stale),
             Received::Control(ControlFrame::Ping(data)) => Self::Ping(data),
             Received::Control(ControlFrame::Pong(data)) => Self::Pong(data),
-            Received::Control(ControlFrame::KeepAlive | ControlFrame::NotHere { .. }) => Self::KeepAlive,
+            Received::Control(ControlFrame::KeepAlive | ControlFrame::NotHere { .. } | ControlFrame::Duplex) => Self::KeepAlive,
         }
     }
 }
@@ -280,6 +283,10 @@ impl LinkDecoder {
             }
             if (byte, len as usize) == (NOT_HERE, NOT_HERE_LEN) {
                 return Ok(take_not_here(buf).map(Received::Control));
+            }
+            if (byte, len) == (DUPLEX, 0) {
+                buf.advance(LINK_HEADER_LEN);
+                return Ok(Some(Received::Control(ControlFrame::Duplex)));
             }
             let Some(frame_type) = LinkFrameType::from_byte(byte) else {
                 buf.advance(LINK_HEADER_LEN);
@@ -485,6 +492,7 @@ pub fn encode_control(frame: &ControlFrame, out: &mut BytesMut) {
         ControlFrame::Ping(data) => put_fixed(LinkFrameType::Ping, data, out),
         ControlFrame::Pong(data) => put_fixed(LinkFrameType::Pong, data, out),
         ControlFrame::KeepAlive => put_fixed(LinkFrameType::KeepAlive, &[], out),
+        ControlFrame::Duplex => put_header(DUPLEX, 0, out),
         ControlFrame::NotHere { src, dst } => {
             put_header(NOT_HERE, NOT_HERE_LEN, out);
             out.put_slice(src.as_bytes());

@@ -33,6 +33,14 @@ pub struct Secrets {
     changes: RecordWatch,
 }
 
+impl super::Admin {
+    /// The URL that is notified of failures.
+    #[must_use]
+    pub fn webhook(&self) -> Secrets {
+        Secrets::new(Arc::clone(&self.fleet), record::WEBHOOK)
+    }
+}
+
 impl Secrets {
     pub(crate) fn new(fleet: Arc<Fleet>, kind: &'static str) -> Self {
         let changes = fleet.records.watch();
@@ -76,8 +84,9 @@ impl Secrets {
     /// # Errors
     /// [`AdminError`], as for any change of the fleet.
     pub async fn store(&self, secret: &Secret, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
-        self.fleet.change(Change::Secret(self.sealed(secret)), signed).await?;
-        self.fleet.records.watch().wait_until(&|state| record::find(state, self.kind, &secret.name).is_some()).await;
+        let sealed = self.sealed(secret);
+        self.fleet.change(Change::Secret(sealed.clone()), signed).await?;
+        self.fleet.records.watch().wait_until(&|state| state.secrets.contains(&sealed)).await;
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use super::Status;
 use crate::api::derpmap::build::{endpoint, new_node, published_entry};
 use crate::base::discovery::NodeEntry;
 use crate::fleet::now;
-use crate::fleet::verdict::{Reach, is_closed};
+use crate::fleet::verdict::{OffMesh, Reach, is_closed};
 use crate::raft::map_state::region_id;
 
 /// What the prober needs to know about a node in order to probe it.
@@ -88,7 +88,7 @@ impl Status {
     pub fn set_isolated(&self, node: NodeId, is_isolated: bool) {
         let mut isolated = self.fleet.reports.isolated.lock();
         if is_isolated {
-            isolated.insert(node);
+            isolated.insert(node, now());
         } else {
             isolated.remove(&node);
         }
@@ -99,14 +99,7 @@ impl Status {
     #[must_use]
     pub fn cut_off(&self) -> BTreeSet<NodeId> {
         let nodes = self.fleet.directory.nodes();
-        let reached = nodes.others().filter(|node| self.fleet.is_still_reached_by_link(node));
-        reached.map(NodeEntry::id).chain(self.isolated()).collect()
-    }
-
-    /// The nodes that [`Self::set_isolated`] has marked.
-    #[must_use]
-    pub fn isolated(&self) -> BTreeSet<NodeId> {
-        self.fleet.reports.isolated.lock().clone()
+        nodes.others().filter(|node| self.fleet.off_mesh(node) == OffMesh::Runs).map(NodeEntry::id).collect()
     }
 
     /// Sets two fields of this node's health report: its former DERP map entries that still work, and whether its machine has the
@@ -189,8 +182,10 @@ impl Status {
         reports.map(|known| (known.node, (known.epoch, known.progress.admission_sequence))).collect()
     }
 
-    /// Replaces the packet links that this node reports as down, each with its last error.
-    pub fn set_dead_links(&self, links: BTreeMap<NodeId, String>) {
-        *self.fleet.reports.dead_links.lock() = links;
+    /// Replaces the packet links that this node reports as down, each with its last error, and the nodes that get its packets
+    /// on the connections that they have dialled.
+    pub fn set_packet_links(&self, dead: BTreeMap<NodeId, String>, reversed: BTreeSet<NodeId>) {
+        *self.fleet.reports.dead_links.lock() = dead;
+        *self.fleet.reports.reverse_links.lock() = reversed;
     }
 }

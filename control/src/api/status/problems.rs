@@ -90,7 +90,8 @@ impl Status {
         let name = |id: &NodeId| nodes.get(*id).map_or_else(|| id.to_string(), |node| node.record.name.clone());
         let voters: Vec<String> = group.voters.iter().map(name).collect();
         let fragile = match voters.as_slice() {
-            [only] if nodes.len() > 1 => {
+            // A pair can do no better.
+            [only] if nodes.len() > 2 => {
                 let better = choose_voters(alive.into_iter().filter(|node| node.admitted));
                 let remedy = match better.len() {
                     0 | 1 => "add nodes until three may vote (`raft.voter_eligible`)".to_owned(),

@@ -42,7 +42,7 @@ impl Status {
                     "Resolve the finding about the mesh key first"
                 } else if !awaited.is_empty() {
                     "Nodes that reach each other keep relaying. Start the voter that is in maintenance"
-                } else if self.isolated().iter().any(|node| voters.contains(node)) {
+                } else if self.cut_off().iter().any(|node| voters.contains(node)) {
                     "Nodes that reach each other keep relaying. Repair the mesh connection to the voters that are running; `causeway raft recover` would split the fleet"
                 } else {
                     "Nodes that reach each other keep relaying. Start or repair the voters; if they are gone permanently, see `causeway raft recover`"

@@ -47,6 +47,8 @@ pub(crate) enum DialError {
     WrongNode { expected: NodeId, found: NodeId },
     #[error("{}", crate::base::identity::MeshTlsError::CertificateTime)]
     Clock,
+    #[error("connection refused")]
+    Refused,
     #[error("{0}")]
     Other(String),
 }
@@ -103,12 +105,14 @@ pub(crate) struct Reports {
     pub(crate) failing_probers: Mutex<FailingProbers>,
     /// The nodes to which this node's packet link is down, each with the last error.
     pub(crate) dead_links: Mutex<BTreeMap<NodeId, String>>,
+    /// The nodes that this node sends packets to only on connections that they have dialled.
+    pub(crate) reverse_links: Mutex<BTreeSet<NodeId>>,
     pub(crate) admission: Mutex<Admission>,
     pub(crate) admits: Mutex<Admits>,
     pub(crate) previous_entries: Mutex<Vec<RelayEndpoint>>,
     pub(crate) has_mesh_address: Mutex<bool>,
-    /// The nodes whose reports do not arrive, but that have accepted this node's login within the last few seconds.
-    pub(crate) isolated: Mutex<BTreeSet<NodeId>>,
+    /// The nodes whose reports do not arrive, but that have accepted this node's login within the last few seconds, and when.
+    pub(crate) isolated: Mutex<BTreeMap<NodeId, Instant>>,
     /// The names of the relays that answer the probes of `causeway link`, each with the time at which that was reported.
     pub(crate) reached_by_links: Mutex<BTreeMap<String, Instant>>,
     pub(crate) host: Mutex<Option<Host>>,
@@ -174,6 +178,11 @@ impl Reports {
     /// What `node` last reported about admitting clients. Like its findings, this is kept while the node is down.
     pub(crate) fn last_admits(&self, node: NodeId) -> Admits {
         self.last.lock().get(&node).map(|known| known.condition.admits()).unwrap_or_default()
+    }
+
+    pub(crate) fn last_made_at(&self, node: NodeId) -> Option<Instant> {
+        let recent = self.reports.lock().get(&node).map(|known| known.made_at);
+        recent.or_else(|| Some(self.last.lock().get(&node)?.made_at))
     }
 
     pub(crate) fn last_relay_facts(&self, node: NodeId) -> Option<RelayFacts> {

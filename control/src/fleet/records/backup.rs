@@ -4,7 +4,7 @@
 use causeway_rpc::v1::raft_command::Command;
 use prost::Message;
 
-use super::record::{self, INVITATION, Record, TOKEN, TUNNEL_SETTING, TX3};
+use super::record::{self, INVITATION, Record, TOKEN, TUNNEL_SETTING, TX3, WEBHOOK};
 use super::store::RecordStore;
 use super::tokens::is_join_token;
 
@@ -40,10 +40,13 @@ impl RecordStore {
         records
     }
 
-    /// Exports the tokens of `causeway link`. Join tokens are left out, because a restored one would regain its uses.
+    /// Exports the tokens of `causeway link`, and the webhook. Join tokens are left out, because a restored one would regain its uses.
     pub(crate) fn export_link_tokens(&self) -> Vec<Record> {
         let links = self.tokens().into_iter().filter(|token| !is_join_token(token));
-        links.map(|token| record::new(TOKEN, &token.id, token.encode_to_vec().into())).collect()
+        let state = self.state();
+        let webhook = record::of_kind(&state, WEBHOOK)
+            .filter_map(|url| Some(record::new(WEBHOOK, &url.name, self.unseal(url)?.to_vec().into())));
+        links.map(|token| record::new(TOKEN, &token.id, token.encode_to_vec().into())).chain(webhook).collect()
     }
 
     /// Lets a fleet take invitations from a backup only once, since any that it lacks afterwards were revoked. The first time, this
@@ -56,13 +59,13 @@ impl RecordStore {
         }
     }
 
-    /// The command that restores an exported record. Returns `None` for a token that this fleet already has, or has revoked.
+    /// The command that restores an exported record. Returns `None` for a token or webhook that this fleet already has, or has revoked.
     pub(crate) fn command_to_restore(&self, exported: Record) -> Option<Command> {
         if !record::is_sealed(&exported) {
             return Some(record::put(exported));
         }
-        if exported.kind == TOKEN
-            && let Some(known) = record::find(&self.state(), TOKEN, &exported.name)
+        if [TOKEN, WEBHOOK].contains(&&*exported.kind)
+            && let Some(known) = record::find(&self.state(), &exported.kind, &exported.name)
             && self.unseal(known).is_some()
         {
             return None;

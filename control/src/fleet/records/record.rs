@@ -11,6 +11,8 @@ pub(crate) type Record = v1::Secret;
 
 /// The kind of the certificates that the fleet's tx3 relays share.
 pub(crate) const TX3: &str = "tx3";
+/// The kind of the one record, named `url`, that holds the webhook.
+pub(crate) const WEBHOOK: &str = "webhook";
 pub(super) const TOKEN: &str = "token";
 pub(super) const INVITATION: &str = "invitation";
 pub(super) const TUNNEL_SETTING: &str = "tunnels";

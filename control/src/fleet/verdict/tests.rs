@@ -54,6 +54,9 @@ fn probed(probes: impl Into<Vec<Observation>>) -> Evidence {
         node: NodeId(TARGET),
         name: "n0".to_owned(),
         reach: Reach::Direct,
+        off_mesh: OffMesh::Silent,
+        last_sighting: None,
+        sees_majority: true,
         is_leased: false,
         is_alone: probes.iter().all(|seen| seen.by.0 == TARGET),
         is_stun_only: false,
@@ -227,8 +230,31 @@ fn new_logins_outweigh_one_prober_but_not_two() {
     }
 }
 
+#[test]
+fn a_node_that_may_be_cut_off_says_that_it_cannot_tell() {
+    for (sees_majority, off_mesh, expected) in [
+        (true, OffMesh::Silent, (Failing, Accepting::No)),
+        (true, OffMesh::Runs, (Failing, Accepting::Yes)),
+        (false, OffMesh::Gone, (Failing, Accepting::No)),
+        (false, OffMesh::Silent, (v1::Verdict::Unknown, Accepting::Unknown)),
+        (false, OffMesh::Runs, (v1::Verdict::Unknown, Accepting::Yes)),
+    ] {
+        let absence = Some(failure(Code::NodeUnreachable));
+        let verdict = judge(&Evidence { reach: Reach::Down, sees_majority, off_mesh, absence, ..probed([passes(1)]) });
+        assert_eq!((verdict.state, verdict.accepting), expected);
+        assert_eq!(verdict.findings[0].message.contains("cannot tell"), expected.1 == Accepting::Unknown);
+        assert!(verdict.has_own_fault && !verdict.availability.works(), "it passes no gate, and takes no clients");
+    }
+}
+
+#[test]
+fn a_node_that_serves_under_a_lease_accepts_clients() {
+    let verdict = judge(&Evidence { is_leased: true, ..probed([passes(1)]) });
+    assert_eq!((verdict.availability, verdict.accepting), (Availability::Maintenance, Accepting::Yes));
+}
+
 fn broken_link() -> BrokenLink {
-    BrokenLink { finding: failure(Code::LinkDown), has_other_address: false, shares_region: false }
+    BrokenLink { finding: failure(Code::LinkDown), has_other_address: false, loses_packets: false }
 }
 
 #[test]
@@ -237,7 +263,7 @@ fn a_broken_link_fails_the_node_only_if_clients_lose_it_too() {
     for reach in [Reach::Direct, Reach::Indirect, Reach::Undialable] {
         assert_eq!(cut(reach, broken_link(), passes(1)), (Verified, Service::Usable, 1));
     }
-    let in_region = BrokenLink { shares_region: true, ..broken_link() };
+    let in_region = BrokenLink { loses_packets: true, ..broken_link() };
     assert_eq!(cut(Reach::Direct, in_region.clone(), passes(1)), (Verified, Service::Usable, 1));
     assert_eq!(cut(Reach::Undialable, in_region, passes(1)), (Failing, Service::Withdrawn, 1));
     let moved = BrokenLink { has_other_address: true, ..broken_link() };

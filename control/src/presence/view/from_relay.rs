@@ -30,11 +30,14 @@ impl PresenceView {
         })
     }
 
-    /// Sets the first hops towards the nodes that no live peer reaches directly.
-    pub(crate) fn set_routes(&self, routes: &BTreeMap<NodeId, BTreeSet<NodeId>>) {
+    /// Sets the first hops towards the nodes that no live peer reaches directly, and the nodes that get packets only on the
+    /// connections that they have dialled.
+    pub(crate) fn set_routes(&self, routes: &BTreeMap<NodeId, BTreeSet<NodeId>>, reversed: &BTreeSet<NodeId>) {
         self.write_and_yield(|writer, pending| {
             let mut changed = false;
             for owner in writer.owners.iter_mut().filter(|owner| !owner.retired) {
+                let has_reverse_link = reversed.contains(&owner.node);
+                changed |= std::mem::replace(&mut owner.has_reverse_link, has_reverse_link) != has_reverse_link;
                 let first_hops = || routes.get(&owner.node).into_iter().flatten().copied();
                 if !first_hops().eq(owner.first_hops.iter().copied()) {
                     (owner.first_hops, changed) = (first_hops().collect::<Arc<[NodeId]>>(), true);

@@ -37,6 +37,8 @@ pub(super) struct Owner {
     pub(super) hears: Arc<[NodeId]>,
     /// The neighbours at which routes to this owner begin, if it is three or more hops away.
     pub(super) first_hops: Arc<[NodeId]>,
+    /// It cannot be dialled, but gets packets on the connections that it has dialled.
+    pub(super) has_reverse_link: bool,
     pub(super) last_heard: Option<Instant>,
     pub(super) counts: PerSpace<ClaimCounts>,
     /// It has entered or left the observer's region, so its keys must be recounted.
@@ -67,6 +69,7 @@ impl Owner {
             late: false,
             hears: Arc::default(),
             first_hops: Arc::default(),
+            has_reverse_link: false,
             last_heard: None,
             counts: PerSpace::default(),
             region_changed: false,

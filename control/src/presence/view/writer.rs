@@ -96,7 +96,7 @@ impl Writer {
         if let Some(peer) = self.owners.iter().filter(vouches).map(|peer| peer.node).min() {
             return Validity::Vouched(peer);
         }
-        match (owner.was_live, owner.is_fenced()) {
+        match (owner.was_live && !owner.has_reverse_link, owner.is_fenced()) {
             (_, true) => Validity::Fenced,
             (true, false) => Validity::Lost,
             (false, false) => Validity::Unfenced,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
+use causeway_rpc::health::{LinkState as State, Served, Server};
 use causeway_rpc::wire::monitor::MapLink;
 use causeway_rpc::wire::tokens::{ControlServer, Delivery, MapChange};
 
@@ -28,16 +29,6 @@ pub(crate) struct Network {
     /// The network's key, which is also the instance name of the link's service.
     pub(super) key: String,
     pub(crate) name: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    Alive,
-    Dead,
-    /// The link was run once, rather than as a service.
-    Finished,
-    /// The link is silent, but it may be polling without this node learning of it.
-    Unknown,
 }
 
 /// How the control server's map relates to the fleet's.
@@ -294,31 +285,27 @@ impl Link {
     pub(crate) fn summary(&self, relays: &[Relay]) -> MapLink {
         let no_failover_because = self.no_failover_because(relays);
         let server = match self.server {
-            _ if !self.record.has_report() => "unknown",
-            ControlServer::Headscale => "headscale",
-            ControlServer::ManagedHeadscale => "managed_headscale",
-            ControlServer::Tailscale => "tailscale",
+            _ if !self.record.has_report() => Server::Unknown,
+            ControlServer::Headscale => Server::Headscale,
+            ControlServer::ManagedHeadscale => Server::ManagedHeadscale,
+            ControlServer::Tailscale => Server::Tailscale,
         };
-        let state = match self.state {
-            State::Alive => "alive",
-            State::Dead => "dead",
-            State::Finished => "finished",
-            State::Unknown => "unknown",
-        };
+        let state =
+            if self.state == State::Alive && self.record.polls() && self.record.is_late() { State::Unknown } else { self.state };
         let served = match self.progress {
-            Progress::Current => "current",
-            Progress::Updating => "updating",
-            Progress::NotWritten | Progress::NotServed => "behind",
-            Progress::Unknown => "unknown",
+            Progress::Current => Served::Current,
+            Progress::Updating => Served::Updating,
+            Progress::NotWritten | Progress::NotServed => Served::Behind,
+            Progress::Unknown => Served::Unknown,
         };
         let latest = |is_restart: bool| self.changes().iter().rfind(|change| change.is_restart == is_restart);
         MapLink {
             network: self.network.name.clone(),
             token: self.token.clone(),
             address: self.record.contact.address.clone(),
-            server: server.to_owned(),
-            state: state.to_owned(),
-            served: served.to_owned(),
+            server: server.into(),
+            state: state.into(),
+            served: served.into(),
             failover: no_failover_because.is_none(),
             failover_map: self.record.report.message.failover,
             no_failover_because: no_failover_because.unwrap_or_default(),

@@ -25,7 +25,7 @@ use crate::dataplane::networks::Machine;
 const DEPTH_MAX: u32 = 1_000;
 const DEFAULT_LIMIT: u32 = 50;
 const SEARCH_LEN_MAX: usize = 256;
-/// The shortest key prefix that a search matches. Fewer hex digits are more likely part of a name.
+/// The shortest part of a key that a search matches. Fewer hex digits are more likely part of a name.
 const KEY_DIGITS_MIN: usize = 4;
 
 /// A rate is measured over at least this long.
@@ -116,12 +116,15 @@ impl Search {
         if let Some(wanted) = &self.key {
             return key == wanted;
         }
+        if self.text.parse().is_ok_and(|address| machine.addresses.contains(&address)) {
+            return true;
+        }
         if self.is_exact {
             return machine.name.to_lowercase() == self.text;
         }
         let digits = self.text.strip_prefix("nodekey:").or((self.text.len() >= KEY_DIGITS_MIN).then_some(&self.text));
         [&machine.name, &machine.user].iter().any(|text| text.to_lowercase().contains(&self.text))
-            || digits.is_some_and(|digits| key.to_untyped_hex().starts_with(digits))
+            || digits.is_some_and(|digits| key.to_untyped_hex().contains(digits))
     }
 }
 

@@ -8,6 +8,7 @@ mod map_changes;
 mod observer;
 mod replication;
 mod store;
+mod webhook;
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -21,6 +22,7 @@ use crate::base::lifecycle::clock::wall_clock_us;
 use crate::base::lifecycle::job::Job;
 pub(super) use observer::observe;
 pub(super) use replication::replicate;
+pub(crate) use webhook::{Webhook, WebhookUrl};
 
 /// The most events that are kept. The oldest are dropped first.
 const EVENTS_MAX: usize = 4_000;

@@ -3,6 +3,7 @@
 use causeway_control::Status;
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
+use causeway_rpc::health::FleetState;
 use causeway_rpc::v1;
 use causeway_rpc::wire::monitor;
 
@@ -67,24 +68,12 @@ impl Snapshot {
         self.name_of(Some(NodeId(self.cluster.leader)))
     }
 
-    /// The value of `monitor::Node::state`. A node that is reachable through others is failing, but
-    /// not down.
-    pub(super) fn state_of(&self, node: NodeId, verdict: v1::Verdict) -> &'static str {
-        let is_unreachable = |finding: &Finding| finding.node == Some(node) && finding.code == Code::NodeUnreachable;
-        match verdict {
-            v1::Verdict::Failing if self.findings.iter().any(is_unreachable) => "down",
-            v1::Verdict::Failing => "failing",
-            v1::Verdict::Maintenance => "maintenance",
-            v1::Verdict::Verified | v1::Verdict::Unverified | v1::Verdict::Unspecified => "up",
-        }
-    }
-
     pub(super) fn health(&self) -> monitor::Health {
         let has = |severity| self.findings.iter().any(|finding| finding.severity == severity);
         let state = match self.cluster.healthy {
-            true => "healthy",
-            false if has(Severity::Maintenance) && !has(Severity::Failure) => "maintenance",
-            false => "failing",
+            true => FleetState::Healthy,
+            false if has(Severity::Maintenance) && !has(Severity::Failure) => FleetState::Maintenance,
+            false => FleetState::Failing,
         };
         let finding = |finding: &Finding| monitor::Finding {
             code: finding.code.entry().name.to_owned(),
@@ -96,7 +85,7 @@ impl Snapshot {
         };
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         monitor::Health {
-            state: state.to_owned(),
+            state: state.into(),
             findings: self.findings.iter().map(finding).collect(),
             view_of: self.name_of(Some(self.own)).to_owned(),
             fleet_id: self.cluster.fleet_id.clone(),

@@ -7,6 +7,7 @@ mod events;
 mod health;
 mod measurement;
 mod metrics;
+mod missing;
 mod nodes;
 mod origin;
 mod refusals;
@@ -19,7 +20,6 @@ use std::time::Instant;
 use causeway_control::presence::PresenceView;
 use causeway_control::{Handles, Status};
 use causeway_proto::derpmap::DerpMap;
-use futures::future::join4;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -27,6 +27,7 @@ use crate::admin::fanout::OtherNodes;
 use crate::admin::invitations::Invitations;
 use crate::admin::links::Links;
 use crate::admin::prober::Probes;
+use crate::admin::usage::Usage;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::forward::Accounting;
 use crate::dataplane::mesh::Mesh;
@@ -35,7 +36,7 @@ use crate::server::admission::Admission;
 use crate::server::certificates::ServerCertificate;
 use crate::server::listener::addresses::Listing;
 use crate::server::protocol::context::NodeContext;
-pub(crate) use events::EventLog;
+pub(crate) use events::{EventLog, Webhook, WebhookUrl};
 pub(crate) use health::cluster_status;
 pub(crate) use origin::{Origin, Start};
 pub(crate) use service::MonitorService;
@@ -60,7 +61,9 @@ pub(crate) struct Monitor {
     invitations: Option<Invitations>,
     traffic: traffic::History,
     baselines: clients::Baselines,
+    missing: missing::Missing,
     events: Arc<EventLog>,
+    webhook: Arc<Webhook>,
 }
 
 impl std::fmt::Debug for Monitor {
@@ -81,6 +84,8 @@ impl Monitor {
         links: Links,
     ) -> MonitorService {
         node.health.add_job(&events.saving);
+        let events = Arc::new(events);
+        let webhook = Webhook::register(control, Arc::clone(&events), node);
         let monitor = Arc::new(Self {
             name: node.site.node_name.clone(),
             started: Instant::now(),
@@ -100,23 +105,29 @@ impl Monitor {
             invitations: node.handles.get(),
             traffic: traffic::History::new(control.status.own()),
             baselines: clients::Baselines::default(),
-            events: Arc::new(events),
+            missing: missing::Missing::default(),
+            events,
+            webhook,
         });
         let metrics = metrics::HealthMetrics { status: control.status.clone(), links, invitations: node.handles.get() };
         node.exporter.add(|registry| registry.register_collector(Box::new(metrics)));
-        node.tasks.spawn_on(&node.control, Arc::clone(&monitor).run(node.tasks.cancel.clone()));
+        node.tasks.spawn_on(&node.control, Arc::clone(&monitor).run(node.handles.get(), node.tasks.cancel.clone()));
         let service = MonitorService::new(monitor, node.tasks.cancel.clone());
         node.handles.register(service.clone());
         service
     }
 
-    async fn run(self: Arc<Self>, cancel: CancellationToken) {
-        let work = join4(
-            self.sample_traffic(),
-            self.share_traffic(),
-            events::observe(&self),
-            events::replicate(&self.others, &self.events),
-        );
+    async fn run(self: Arc<Self>, usage: Option<Arc<Usage>>, cancel: CancellationToken) {
+        let work = async {
+            tokio::join!(
+                self.sample_traffic(),
+                self.share_traffic(),
+                events::observe(&self),
+                events::replicate(&self.others, &self.events),
+                self.missing.follow(&self.view, usage),
+                self.webhook.report_failures(&self),
+            )
+        };
         tokio::join!(cancel.run_until_cancelled(work), self.events.keep_saved(&cancel));
     }
 

@@ -11,6 +11,7 @@ use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
 use causeway_rpc::wire::monitor::{Certificate, Fleet, GetFleetRequest, Lease, Link, Node, NodeStats, Region, TrafficSample};
 
 use super::health::Snapshot;
+use super::refusals::refusal_note;
 use super::{Monitor, micros};
 use crate::admin::fanout::LOOKUP;
 use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
@@ -21,7 +22,7 @@ impl Monitor {
     pub(super) fn own_report(&self, request: GetFleetRequest) -> Fleet {
         let history = if request.with_history { self.traffic.of(self.status.own()) } else { Vec::new() };
         let nodes = vec![Node { stats: Some(self.stats()), ..Node::default() }];
-        Fleet { at_us: wall_clock_us(), health: None, nodes, history, clients: None }
+        Fleet { at_us: wall_clock_us(), nodes, history, ..Fleet::default() }
     }
 
     pub(super) async fn fleet_report(&self, request: GetFleetRequest) -> Fleet {
@@ -46,8 +47,9 @@ impl Monitor {
                 Err(unanswered) => Node { unanswered, ..node },
             }
         };
-        let nodes = snapshot.nodes().map(node).collect();
-        Fleet { at_us, health: Some(snapshot.health()), nodes, history, clients: Some(snapshot.cluster.clients) }
+        let nodes: Vec<Node> = snapshot.nodes().map(node).collect();
+        let notes = self.missing_note().into_iter().chain(refusal_note(&nodes)).collect();
+        Fleet { at_us, health: Some(snapshot.health()), nodes, history, clients: Some(snapshot.cluster.clients), notes }
     }
 
     fn stats(&self) -> NodeStats {
@@ -55,7 +57,7 @@ impl Monitor {
             node_id: link.node.to_string(),
             up: link.up,
             rtt_us: link.round_trip.filter(|_| link.up).map_or(0, micros),
-            error: if link.up { String::new() } else { link.last_error },
+            error: if link.stripes_up > 0 { String::new() } else { link.last_error },
         };
         let expires = self.certificate.expires().and_then(|expires| expires.duration_since(UNIX_EPOCH).ok());
         NodeStats {
@@ -70,6 +72,7 @@ impl Monitor {
             open: self.admission.admits_strangers(),
             operator_addr: self.operator_addr().unwrap_or_default(),
             displaced_clients: self.displaced_clients(),
+            refused_machines: self.refused_machines(),
         }
     }
 
@@ -97,7 +100,7 @@ fn describe(snapshot: &Snapshot, record: &v1::NodeRecord, summary: &v1::NodeSumm
         region: record.region.clone().map(region),
         host_name: record.relay.as_ref().map(|relay| relay.host_name.clone()).unwrap_or_default(),
         role: summary.raft_role.clone(),
-        state: snapshot.state_of(NodeId(record.node_id), summary.verdict()).to_owned(),
+        state: summary.state().into(),
         verdict: summary.verdict().word(),
         lease: lease.map(|lease| Lease { since_us: lease.since_us, reason: lease.why.clone() }),
         ..Node::default()

@@ -3,9 +3,10 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use causeway_proto::presence::KeySpace;
 use causeway_proto::time::whole_us;
 use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
-use causeway_rpc::wire::monitor::{ListClientsRequest, Refusal, RefusalPage, Unanswered};
+use causeway_rpc::wire::monitor::{ListClientsRequest, Node, Note, Refusal, RefusalPage, Unanswered};
 use tonic::Status;
 
 use super::Monitor;
@@ -16,7 +17,28 @@ use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::refusals::RefusedKey;
 use crate::dataplane::networks::Machine;
 
+/// The note that machines keep being refused, if any are. A machine may try several nodes, so their counts are not added.
+pub(super) fn refusal_note(nodes: &[Node]) -> Option<Note> {
+    let machines = match nodes.iter().flat_map(|node| &node.stats).map(|stats| stats.refused_machines).max()? {
+        0 => return None,
+        1 => "a machine keeps".to_owned(),
+        count => format!("{count} machines keep"),
+    };
+    Some(Note {
+        code: "machines_refused".to_owned(),
+        message: format!("{machines} being refused: `causeway client refusals` says why"),
+    })
+}
+
 impl Monitor {
+    /// How many keys keep being refused here. Strangers may try at any time, so they count only while no client is connected.
+    pub(super) fn refused_machines(&self) -> u64 {
+        let (is_deserted, now) = (self.view.count(KeySpace::Derp).keys == 0, now());
+        let is_known = |key| self.missing.contains(key) || self.registry.networks().machine(key, None).is_some();
+        let refused = self.registry.refusals().list(now);
+        refused.iter().filter(|refused| refused.is_retrying(now) && (is_deserted || is_known(&refused.latest.key))).count() as u64
+    }
+
     /// Lists the keys that this node refused: first those that are still retrying, and then the most recent.
     ///
     /// Includes the entries before the request's offset, so that the lists of several nodes can be merged.

@@ -29,22 +29,27 @@ pub(super) async fn in_events<T>(events: Arc<EventLog>, request: impl Future<Out
 pub(super) struct Details {
     /// All of them as `key=value`, for the audit log.
     fields: String,
-    /// A short form, for the event.
-    summary: String,
+    /// A short form, for the event. `None` if a success is not worth one.
+    summary: Option<String>,
 }
 
 impl Details {
     /// The summary consists of those `remarks` that apply.
     pub(super) fn new(fields: String, remarks: &[(bool, &str)]) -> Self {
         let remarks: Vec<&str> = remarks.iter().filter_map(|&(applies, remark)| applies.then_some(remark)).collect();
-        Self { fields, summary: remarks.join(", ") }
+        Self { fields, summary: Some(remarks.join(", ")) }
+    }
+
+    /// For an action that has changed nothing.
+    pub(super) const fn without_event(fields: String) -> Self {
+        Self { fields, summary: None }
     }
 }
 
 /// Uses the same text for the audit log and for the event.
 impl<T: AsRef<str> + ?Sized> From<&T> for Details {
     fn from(fields: &T) -> Self {
-        Self { fields: fields.as_ref().to_owned(), summary: fields.as_ref().to_owned() }
+        Self { fields: fields.as_ref().to_owned(), summary: Some(fields.as_ref().to_owned()) }
     }
 }
 
@@ -70,7 +75,11 @@ pub(super) fn record_for<T, E: std::fmt::Display>(
     let failure = done.as_ref().err().map(E::to_string);
     let result = failure.as_ref().map_or_else(|| "done".to_owned(), |error| format!("failed: {error}"));
     tracing::info!(target: AUDIT_TARGET, who = %caller.who, action, details = fields, result, "an operator's action");
-    EVENTS.try_with(|events| events.record_action(&caller.who, node, action, &summary, failure.as_deref())).unwrap_or_default();
+    if let Some(summary) = summary.or_else(|| failure.as_ref().map(|_| String::new())) {
+        EVENTS
+            .try_with(|events| events.record_action(&caller.who, node, action, &summary, failure.as_deref()))
+            .unwrap_or_default();
+    }
     done
 }
 

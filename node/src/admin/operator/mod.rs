@@ -14,6 +14,7 @@ mod tokens;
 mod trace;
 mod tunnels;
 mod tx3;
+mod webhook;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,14 +25,17 @@ use causeway_control::{Handles, MeshTls, NodeSet, PeerChannels, PeerIdentity, Se
 use causeway_proto::quicpipe::RegistrationId;
 use causeway_proto::time::whole_ms;
 use causeway_rpc::convert::{claim_key, key_space};
+use causeway_rpc::health::UNSEEN_HEADER;
 use causeway_rpc::v1;
 use causeway_rpc::v1::drain_call::Wish;
 use causeway_rpc::v1::operator_server::{Operator, OperatorServer};
 use causeway_rpc::wire::tunnels::tunnels_server::TunnelsServer;
 use futures::stream::BoxStream;
+use prost::Message;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::metadata::MetadataValue;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use tonic_health::ServingStatus;
@@ -108,6 +112,12 @@ pub(crate) struct OperatorParts {
     pub tracker: TaskTracker,
     /// Cancels those tasks.
     pub cancel: CancellationToken,
+}
+
+impl OperatorParts {
+    fn handle<T: Clone + Send + Sync + 'static>(&self) -> Result<T, Status> {
+        self.handles.get().ok_or_else(|| Status::unavailable("the node is starting"))
+    }
 }
 
 impl std::fmt::Debug for OperatorParts {
@@ -223,6 +233,7 @@ impl Operator for OperatorService {
             pid: std::process::id(),
             peers: self.peers(),
             fleet_ca_der: parts.tls.ca_certificate().to_vec().into(),
+            ecdsa_ca_der: parts.tls.ecdsa_ca_certificate().to_vec().into(),
         }))
     }
 
@@ -332,10 +343,11 @@ impl Operator for OperatorService {
         } else {
             presence::entry(key, &self.parts.view.claims(&key), &self.parts.nodes())
         };
+        let unseen = self.parts.status.unseen();
         if entry.claims.is_empty() {
-            return Err(Status::not_found("no node in the fleet claims this key"));
+            return Err(causeway_rpc::health::absence(&unseen));
         }
-        Ok(Response::new(entry))
+        Ok(Response::new(v1::PresenceEntry { unseen, ..entry }))
     }
 
     async fn list_presence(
@@ -344,7 +356,10 @@ impl Operator for OperatorService {
     ) -> Result<Response<Self::ListPresenceStream>, Status> {
         let request = request.into_inner();
         let stream = presence::list(&self.parts, key_space(request.space)?, &request);
-        Ok(Response::new(Box::pin(stream)))
+        let mut response = Response::new(Box::pin(stream) as Self::ListPresenceStream);
+        let unseen = v1::PresenceEntry { unseen: self.parts.status.unseen(), ..Default::default() }.encode_to_vec();
+        response.metadata_mut().insert_bin(UNSEEN_HEADER, MetadataValue::from_bytes(&unseen));
+        Ok(response)
     }
 
     async fn watch_presence(
@@ -360,7 +375,8 @@ impl Operator for OperatorService {
 
     async fn count_presence(&self, request: Request<v1::CountPresenceRequest>) -> Result<Response<v1::PresenceCount>, Status> {
         let space = key_space(request.get_ref().space)?;
-        Ok(Response::new(presence::counted(space, &self.parts.view.count(space), &self.parts.nodes())))
+        let counted = presence::counted(space, &self.parts.view.count(space), &self.parts.nodes());
+        Ok(Response::new(v1::PresenceCount { unseen: self.parts.status.unseen(), ..counted }))
     }
 
     async fn get_derp_map(&self, _: Request<v1::GetDerpMapRequest>) -> Result<Response<v1::DerpMapDocument>, Status> {
@@ -408,6 +424,11 @@ impl Operator for OperatorService {
     async fn kick_target(&self, request: Request<v1::KickTargetRequest>) -> Result<Response<v1::KickTargetResponse>, Status> {
         let caller = Caller::of(&request);
         Ok(Response::new(tx3::kick(&self.parts, &caller, &request.get_ref().digest).await?))
+    }
+
+    async fn change_webhook(&self, request: Request<v1::ChangeWebhookRequest>) -> Result<Response<v1::Webhook>, Status> {
+        let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
+        Ok(Response::new(webhook::change(&self.parts, &caller, request.into_inner()).await?))
     }
 
     async fn change_tx3_certificates(

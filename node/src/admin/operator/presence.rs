@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use causeway_control::presence::feed::{Change, Feed, FeedEnded, Scope};
 use causeway_control::presence::{Candidate, PresenceCounts};
@@ -11,12 +12,16 @@ use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKey, ClaimKind, KeySpace, Rank};
 use causeway_rpc::v1::{self, PresenceChangeKind};
 use futures::{Stream, stream};
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::OperatorParts;
 
 /// How many changes may wait for the reader of a watch. Enough for all clients of one node, which can arrive at once.
 const BACKLOG_MAX: usize = 65_536;
+
+/// How often a watch checks which nodes are unseen, apart from when one is lost.
+const UNSEEN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Replaces the node ID in the explanation of a claim by that node's name. The presence view and the router know only IDs.
 pub(super) fn with_node_name(why: String, nodes: &NodeSet) -> String {
@@ -48,6 +53,7 @@ pub(super) fn entry(key: ClaimKey, claims: &[Candidate], nodes: &NodeSet) -> v1:
         key: key.bytes().to_vec().into(),
         claims: claims.collect(),
         space: v1::KeySpace::from(key.space()).into(),
+        unseen: Vec::new(),
     }
 }
 
@@ -76,6 +82,7 @@ pub(super) fn committed_entry(key: ClaimKey, claims: &[CommittedClaim], nodes: &
         key: key.bytes().to_vec().into(),
         claims: claims.collect(),
         space: v1::KeySpace::from(key.space()).into(),
+        unseen: Vec::new(),
     }
 }
 
@@ -91,6 +98,7 @@ pub(super) fn counted(space: KeySpace, counts: &PresenceCounts, nodes: &NodeSet)
         claims: counts.claims as u64,
         home_claims: counts.home_claims as u64,
         by_node: by_node.collect(),
+        unseen: Vec::new(),
         space: v1::KeySpace::from(space).into(),
     }
 }
@@ -144,12 +152,44 @@ pub(super) fn watch(
 ) -> impl Stream<Item = Result<v1::PresenceChange, Status>> + use<> {
     let scope = key.map_or(Scope::Space(space), Scope::Key);
     let feed = Feed::new(Arc::clone(&parts.view), scope, changes_only, BACKLOG_MAX, parts.cancel.clone());
-    stream::try_unfold(feed, move |mut feed| async move {
-        match feed.recv().await {
-            Ok(change) => Ok(Some((message(change, space, clock_us()), feed))),
-            Err(why) => Err(Status::unavailable(format!("{why}: start the watch again"))),
-        }
+    let watch = Watch { feed, status: parts.status.clone(), unseen: Vec::new(), check_at: Instant::now(), held: None };
+    stream::try_unfold(watch, move |mut watch| async move {
+        let message = match watch.next().await.map_err(|why| Status::unavailable(format!("{why}: start the watch again")))? {
+            Some(change) => message(change, space, clock_us()),
+            None => {
+                let what = PresenceChangeKind::Unseen;
+                let synced = message(Change::Synced, space, clock_us());
+                v1::PresenceChange { change: what.word(), what: what.into(), unseen: watch.unseen.clone(), ..synced }
+            }
+        };
+        Ok(Some((message, watch)))
     })
+}
+
+struct Watch {
+    feed: Feed,
+    status: causeway_control::Status,
+    unseen: Vec<v1::UnseenNode>,
+    check_at: Instant,
+    /// The change that follows a new set of unseen nodes, so that no consumer mistakes a lost node for departed clients.
+    held: Option<Change>,
+}
+
+impl Watch {
+    /// The next change, or `None` if `unseen` has changed.
+    async fn next(&mut self) -> Result<Option<Change>, FeedEnded> {
+        while self.held.is_none() {
+            self.held = timeout_at(self.check_at, self.feed.recv()).await.ok().transpose()?;
+            if Instant::now() >= self.check_at || matches!(self.held, Some(Change::OwnerLost(_))) {
+                self.check_at = Instant::now() + UNSEEN_INTERVAL;
+                let unseen = self.status.unseen();
+                if std::mem::replace(&mut self.unseen, unseen) != self.unseen {
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(self.held.take())
+    }
 }
 
 fn message(change: Change, space: KeySpace, at_us: u64) -> v1::PresenceChange {

@@ -113,7 +113,11 @@ fn recorded(
         },
         Err(status) => Err(status.message().to_owned()),
     };
-    drop(audit::record_for(name, caller, "reload_configuration", audit::Details::new(details.to_owned(), &[]), told));
+    let details = match done.as_ref().map(|outcome| outcome.changed.join(", ")) {
+        Ok(changed) if !changed.is_empty() => audit::Details::new(details.to_owned(), &[(true, &changed)]),
+        _ => audit::Details::without_event(details.to_owned()),
+    };
+    drop(audit::record_for(name, caller, "reload_configuration", details, told));
     done
 }
 

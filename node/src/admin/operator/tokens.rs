@@ -24,10 +24,6 @@ pub(crate) use port::TokenPort;
 pub(crate) struct OpenMeshPort(pub(crate) mpsc::Sender<oneshot::Sender<anyhow::Result<()>>>);
 
 impl OperatorParts {
-    fn handle<T: Clone + Send + Sync + 'static>(&self) -> Result<T, Status> {
-        self.handles.get().ok_or_else(|| Status::unavailable("the node is starting"))
-    }
-
     fn has_policy_for_new_nodes(&self) -> Result<bool, Status> {
         self.handle::<Arc<Enforcer>>()?.supplies_new_nodes().map_err(Status::failed_precondition)
     }

@@ -15,16 +15,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between logins at a node that sends no reports.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keeps `Status::isolated` current, so that no operator request has to wait for a dead node. Never returns.
+/// Keeps `Status::cut_off` current, so that no operator request has to wait for a dead node. Never returns.
 pub(super) async fn watch(prober: Arc<Prober>) {
     let mut next_logins: BTreeMap<NodeId, Instant> = BTreeMap::new();
     loop {
         prober.status.tick(CHECK_INTERVAL).await;
         let targets = prober.status.probe_targets();
         let down: BTreeSet<NodeId> = targets.iter().filter(|target| !target.is_running).map(|target| target.node).collect();
-        next_logins.retain(|node, _| down.contains(node));
-        for node in prober.status.isolated().difference(&down) {
-            prober.status.set_isolated(*node, false);
+        for (node, _) in next_logins.extract_if(.., |node, _| !down.contains(node)) {
+            prober.status.set_isolated(node, false);
         }
 
         let now = Instant::now();

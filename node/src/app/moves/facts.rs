@@ -16,6 +16,8 @@ pub(super) struct Facts {
     pub(super) admits_new: bool,
     /// The offers of the nodes that were asked.
     pub(super) offers: Vec<Offer>,
+    /// The names of the relays of which this node cannot tell whether they work.
+    pub(super) unknown: Vec<String>,
     pub(super) networks: Vec<NetworkFacts>,
 }
 

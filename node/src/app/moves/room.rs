@@ -6,6 +6,8 @@ use super::facts::{Facts, Offer, nearest};
 pub(super) enum Shortage {
     #[error("clients cannot use any of the nodes that would take over ({failing})")]
     AllFailing { failing: String },
+    #[error("this node cannot tell whether the nodes that would take over work ({unknown})")]
+    Unknown { unknown: String },
     /// `failing` names the nodes whose room does not count, if there are any.
     #[error("the node has {clients} clients, but the nodes that they would move to have capacity for {room}")]
     Capacity { clients: u64, room: u64, failing: Option<String> },
@@ -27,6 +29,9 @@ impl Shortage {
                 "{self}: repair one (`causeway status` shows the cause within a minute, unless their admission rules differ from \
                  this node's), or accept the outage (--even-if-crowded)"
             ),
+            Self::Unknown { .. } => {
+                format!("{self}: repair the mesh (see `causeway status`), or accept a possible outage (--even-if-crowded)")
+            }
             Self::Capacity { failing, .. } => {
                 let remedy = match (maintenance, failing) {
                     ([], None) => "add a node, raise `limits.connections` on the others".to_owned(),
@@ -52,6 +57,9 @@ pub(super) fn shortage(facts: &Facts) -> Option<Shortage> {
     let failing = (!failing.is_empty()).then(|| names(&failing) + cause);
     if let Some(failing) = failing.clone().filter(|_| working.is_empty() && !facts.is_failing) {
         return Some(Shortage::AllFailing { failing });
+    }
+    if working.is_empty() && !facts.unknown.is_empty() {
+        return Some(Shortage::Unknown { unknown: facts.unknown.join(", ") });
     }
     let (clients, room) = (facts.networks.iter().map(|network| network.clients).sum(), total_room(&working));
     if room < clients {

@@ -118,7 +118,9 @@ impl Surveyor {
         let networks = self.clients.networks().all().into_iter().map(network).collect();
         let is_failing = fleet.is_own_listener_failing();
         let is_behind_proxy = self.is_behind_proxy && !self.links.all_bypass_proxy_of(&fleet.own.entry.name);
-        Facts { is_behind_proxy, has_confined_client, is_failing, admits_new, offers, networks }
+        let unknown = fleet.others.iter().filter(|relay| relay.summary.verdict() == v1::Verdict::Unknown);
+        let unknown = unknown.map(|relay| relay.peer.name.clone()).collect();
+        Facts { is_behind_proxy, has_confined_client, is_failing, admits_new, offers, unknown, networks }
     }
 
     pub(super) async fn decide(&self, intent: Intent) -> Decision {

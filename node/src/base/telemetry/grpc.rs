@@ -60,7 +60,9 @@ fn span_of<B>(request: &Request<B>, starts: bool) -> Option<tracing::Span> {
     if !is_traced && !begins {
         return None;
     }
-    let span = tracing::info_span!(target: TARGET, "rpc", otel.name = request.uri().path(), otel.kind = "server");
+    let path = request.uri().path();
+    let method = path.trim_start_matches('/');
+    let span = tracing::info_span!(target: TARGET, "rpc", otel.name = path, otel.kind = "server", rpc.system.name = "grpc", rpc.method = method);
     if is_traced {
         // An error means that this process exports no traces.
         let _not_exported = span.set_parent(parent);
@@ -69,8 +71,13 @@ fn span_of<B>(request: &Request<B>, starts: bool) -> Option<tracing::Span> {
 }
 
 fn record_status(span: &tracing::Span, status: &tonic::Status) {
+    use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
+    const NAMES: &str = "OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED \
+        RESOURCE_EXHAUSTED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS UNAUTHENTICATED";
     span.set_attribute("rpc.grpc.status_code", status.code() as i64);
-    if status.code() != Code::Ok {
+    span.set_attribute("rpc.status_code", NAMES.split(' ').nth(status.code() as usize).unwrap_or_default());
+    // By OpenTelemetry's conventions, the other codes are the caller's doing.
+    if matches!(status.code(), Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss) {
         // Omit the message, which may quote a client's whole key or an operator's input.
         span.set_status(Status::error(format!("{:?}", status.code())));
     }

@@ -1,4 +1,4 @@
-//! One connection of a mesh link, dialled or accepted: a hello in each direction, then packets one way and pongs the other.
+//! One connection of a mesh link, dialled or accepted: a hello in each direction, then packets and pings.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,16 +16,16 @@ use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::Mesh;
 use super::link::{MeshLink, Stripe};
 use super::liveness::{CHECK_INTERVAL, Liveness};
+use super::{Context, Mesh};
 use crate::base::lifecycle::clock::now;
 use crate::dataplane::forward::spans::Step;
-use crate::dataplane::forward::{BurstTail, DropReason, Neighbour, PacketTaker};
+use crate::dataplane::forward::{BurstTail, DropReason, Neighbour};
+use crate::dataplane::pump::copy;
 use crate::dataplane::pump::queues::{Outbox, QueueLimits};
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::dataplane::pump::writer::{self, Encode, WriterLimits};
-use crate::dataplane::pump::{PacketSpawner, copy};
 
 /// Why this node closed a link.
 #[derive(Debug, thiserror::Error)]
@@ -52,44 +52,27 @@ impl LinkRefusal {
 }
 
 /// Serves a connection that `peer` dialled.
-pub(super) async fn serve<Io>(
-    io: Io,
-    peer: NodeId,
-    mesh: Arc<Mesh>,
-    router: Arc<dyn PacketTaker<RoutedPacket>>,
-    spawner: PacketSpawner,
-    cancel: CancellationToken,
-) where
+pub(super) async fn serve<Io>(io: Io, peer: NodeId, context: Context)
+where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let hello = Hello::new(mesh.parts.own, mesh.parts.epoch, 0, 1);
-    let connection = Connection { mesh: Arc::clone(&mesh), peer, direction: Direction::Incoming(router), hello };
-    let end = run(io, connection, spawner, cancel).await;
-    mesh.metrics.ended(&end);
+    let hello = Hello::new(context.mesh.parts.own, context.mesh.parts.epoch, 0, 1);
+    let end = run(io, Connection { context, peer, direction: Direction::Incoming, hello }).await;
     tracing::debug!(%peer, ?end, "incoming link closed");
 }
 
 /// Runs a dialled connection until it closes. `stripe` is its index among the parallel connections of `link`. Returns whether it
 /// was ever up, and how it ended.
-pub(super) async fn run_dialled<Io>(
-    io: Io,
-    mesh: &Arc<Mesh>,
-    link: &Arc<MeshLink>,
-    stripe: u8,
-    spawner: PacketSpawner,
-    cancel: CancellationToken,
-) -> (bool, LinkEnd)
+pub(super) async fn run_dialled<Io>(io: Io, link: &Arc<MeshLink>, stripe: u8, context: Context) -> (bool, LinkEnd)
 where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let stripes = u8::try_from(link.stripes.len()).expect("a link has at most 16 stripes");
-    let hello = Hello::new(mesh.parts.own, mesh.parts.epoch, stripe, stripes);
+    let hello = Hello::new(context.mesh.parts.own, context.mesh.parts.epoch, stripe, stripes);
     let was_up = Arc::new(AtomicBool::new(false));
     let direction = Direction::Dialled { link: Arc::clone(link), stripe, was_up: Arc::clone(&was_up) };
-    let connection = Connection { mesh: Arc::clone(mesh), peer: link.status().node, direction, hello };
-    let end = run(io, connection, spawner, cancel).await;
+    let end = run(io, Connection { context, peer: link.node, direction, hello }).await;
     link.stripes[usize::from(stripe)].0.store(None);
-    mesh.metrics.ended(&end);
     (was_up.load(Ordering::Relaxed), end)
 }
 
@@ -127,32 +110,34 @@ impl std::fmt::Display for LinkEnd {
 }
 
 enum Direction {
-    Incoming(Arc<dyn PacketTaker<RoutedPacket>>),
+    Incoming,
     Dialled { link: Arc<MeshLink>, stripe: u8, was_up: Arc<AtomicBool> },
 }
 
 struct Connection {
-    mesh: Arc<Mesh>,
+    context: Context,
     peer: NodeId,
     direction: Direction,
     hello: Hello,
 }
 
-async fn run<Io>(io: Io, connection: Connection, spawner: PacketSpawner, cancel: CancellationToken) -> LinkEnd
+async fn run<Io>(io: Io, connection: Connection) -> LinkEnd
 where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (mesh, peer) = (Arc::clone(&connection.mesh), connection.peer);
-    let pump = connection.mesh.parts.pump.clone();
+    let (Context { mesh, spawner, cancel, .. }, peer) = (connection.context.clone(), connection.peer);
+    let (cancel, is_dialled) = (cancel.child_token(), matches!(connection.direction, Direction::Dialled { .. }));
     let stripe = Arc::new(Stripe {
-        outbox: Outbox::new(QueueLimits::LINK, Neighbour::Node, pump),
+        outbox: Outbox::new(QueueLimits::LINK, Neighbour::Node, mesh.parts.pump.clone()),
         silent: AtomicBool::new(false),
         is_used: AtomicBool::new(false),
-        liveness: Mutex::new(Liveness::new(now(), matches!(connection.direction, Direction::Dialled { .. }))),
+        liveness: Mutex::new(Liveness::new(now(), is_dialled)),
         dead: Notify::new(),
         round_trip_us: AtomicU64::new(0),
     });
-    stripe.outbox.push_control(ControlFrame::Hello(connection.hello)).expect("the lane is empty");
+    for frame in [ControlFrame::Hello(connection.hello)].into_iter().chain(is_dialled.then_some(ControlFrame::Duplex)) {
+        stripe.outbox.push_control(frame).expect("the queue is empty");
+    }
     let (read_half, write_half) = tokio::io::split(io);
     let ends_writer = cancel.clone().drop_guard();
     let writer = spawner.spawn(write(Arc::clone(&stripe), write_half, cancel.clone()));
@@ -168,6 +153,8 @@ where
     };
     stripe.outbox.close();
     drop(ends_writer);
+    mesh.edit_duplex(peer, |stripes| stripes.retain(|other| !Arc::ptr_eq(other, &stripe)));
+    mesh.metrics.ended(&end);
     end
 }
 
@@ -270,18 +257,20 @@ impl LinkHandler {
     fn control(&self, frame: ControlFrame, now: Instant) {
         match frame {
             ControlFrame::Stale(stale) => {
-                self.connection.mesh.metrics.stale_received();
+                self.connection.context.mesh.metrics.stale_received();
                 // Accept the notice only if the stale claim belongs to the node that the packet was sent to. The key is a DERP
                 // client's, because packets go to no other kind of key.
                 if stale.rank_used.node == stale.target {
                     let client = NodePublic::from_bytes(stale.key.0);
-                    self.connection.mesh.parts.view.hide(client.into(), stale.rank_used);
+                    self.connection.context.mesh.parts.view.hide(client.into(), stale.rank_used);
                 }
             }
-            ControlFrame::NotHere { src, dst } => {
-                if let Direction::Incoming(router) = &self.connection.direction {
-                    router.not_here(src, dst);
-                }
+            ControlFrame::NotHere { src, dst } => self.connection.context.router.not_here(src, dst),
+            ControlFrame::Duplex if matches!(self.connection.direction, Direction::Incoming) => {
+                self.connection.context.mesh.edit_duplex(self.connection.peer, |stripes| {
+                    stripes.retain(|other| !Arc::ptr_eq(other, &self.stripe));
+                    stripes.push(Arc::clone(&self.stripe));
+                });
             }
             ControlFrame::Ping(data) => {
                 self.stripe.liveness.lock().ping_heard_at = now;
@@ -304,15 +293,15 @@ impl LinkHandler {
         }
         self.stripe.liveness.lock().has_hello = true;
         match &self.connection.direction {
-            Direction::Incoming(_) => {
+            Direction::Incoming => {
                 // The peer is up, so redial it without waiting for the backoff.
-                if let Some(link) = self.connection.mesh.link(certified) {
+                if let Some(link) = self.connection.context.mesh.link(certified) {
                     link.retry.notify_waiters();
                 }
             }
             Direction::Dialled { link, stripe, was_up } => {
                 was_up.store(true, Ordering::Relaxed);
-                self.counted = Some(CountedUp::new(Arc::clone(&self.connection.mesh)));
+                self.counted = Some(CountedUp::new(Arc::clone(&self.connection.context.mesh)));
                 link.last_error.lock().clear();
                 link.stripes[usize::from(*stripe)].0.store(Some(Arc::clone(&self.stripe)));
             }
@@ -322,33 +311,27 @@ impl LinkHandler {
 
     fn packet(&self, mut packet: RoutedPacket, buffer: &mut BytesMut) {
         self.stripe.note_packet();
-        let accounting = &self.connection.mesh.parts.pump.accounting;
+        let accounting = &self.connection.context.mesh.parts.pump.accounting;
         accounting.accepted(Neighbour::Node, &packet.packet.payload);
-        match &self.connection.direction {
-            Direction::Incoming(router) if is_consistent(&packet.route, self.connection.peer) => {
-                let len = packet.packet.payload.len();
-                let mut tail = frame::with_packet_header(&packet, |header| BurstTail::of(&packet.packet.payload, header, buffer));
-                router.take_burst(packet, &mut tail);
-                accounting.accepted_many(Neighbour::Node, tail.taken(), len);
-            }
-            // Either the route header is inconsistent, or the packet came the wrong way: packets travel only on connections that
-            // their sender dialled.
-            Direction::Incoming(_) | Direction::Dialled { .. } => {
-                if let parent @ Some(_) = packet.route.trace {
-                    let name = if packet.route.target == self.connection.mesh.parts.own { "target" } else { "transit" };
-                    let step = Step::because("the route header does not match the link that it arrived on");
-                    accounting.spans().record(&mut packet.packet, name, parent, step);
-                }
-                accounting.dropped(DropReason::BadHeader, &packet.packet.payload);
-            }
+        if is_consistent(&packet.route, self.connection.peer) {
+            let len = packet.packet.payload.len();
+            let mut tail = frame::with_packet_header(&packet, |header| BurstTail::of(&packet.packet.payload, header, buffer));
+            self.connection.context.router.take_burst(packet, &mut tail);
+            return accounting.accepted_many(Neighbour::Node, tail.taken(), len);
         }
+        if let parent @ Some(_) = packet.route.trace {
+            let name = if packet.route.target == self.connection.context.mesh.parts.own { "target" } else { "transit" };
+            let step = Step::because("the route header does not match the link that it arrived on");
+            accounting.spans().record(&mut packet.packet, name, parent, step);
+        }
+        accounting.dropped(DropReason::BadHeader, &packet.packet.payload);
     }
 
     fn pong(&self, data: [u8; 8], now: Instant) {
         let sent_us = u64::from_be_bytes(data);
-        if let Some(round_trip_us) = micros(now, self.connection.mesh.started_at.into_std()).checked_sub(sent_us) {
+        if let Some(round_trip_us) = micros(now, self.connection.context.mesh.started_at.into_std()).checked_sub(sent_us) {
             self.stripe.round_trip_us.store(round_trip_us.max(1), Ordering::Relaxed);
-            self.connection.mesh.metrics.round_trip(Duration::from_micros(round_trip_us));
+            self.connection.context.mesh.metrics.round_trip(Duration::from_micros(round_trip_us));
         }
     }
 }

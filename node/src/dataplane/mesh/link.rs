@@ -1,4 +1,4 @@
-//! The mesh link to one node, which presents its parallel connections (stripes) as one [`PacketForwarder`].
+//! The mesh link to one node: its parallel connections (stripes), and how packets are spread over them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -41,7 +41,7 @@ impl Stripe {
         }
     }
 
-    fn is_up(&self) -> bool {
+    pub(super) fn is_up(&self) -> bool {
         !self.silent.load(Ordering::Relaxed) && !self.outbox.is_stalled() && !self.outbox.is_closed()
     }
 }
@@ -53,12 +53,22 @@ pub(super) struct StripeSlot(pub(super) ArcSwapOption<Stripe>);
 type Burst<'a, 'b> = (RoutedPacket, &'a mut BurstTail<'b>);
 
 impl<'a, 'b> PacketForwarder<Burst<'a, 'b>> for StripeSlot {
+    fn forward(&self, burst: Burst<'a, 'b>) -> Verdict<Burst<'a, 'b>> {
+        match &*self.0.load() {
+            Some(stripe) => stripe.forward(burst),
+            None => Verdict::LinkDown(burst),
+        }
+    }
+}
+
+impl<'a, 'b> PacketForwarder<Burst<'a, 'b>> for Arc<Stripe> {
     fn forward(&self, (packet, tail): Burst<'a, 'b>) -> Verdict<Burst<'a, 'b>> {
-        let stripe = self.0.load();
-        let Some(stripe) = stripe.as_ref().filter(|stripe| stripe.is_up()) else { return Verdict::LinkDown((packet, tail)) };
+        if !self.is_up() {
+            return Verdict::LinkDown((packet, tail));
+        }
         let (src, dst, route) = (packet.packet.src, packet.packet.dst, Route { trace: None, ..packet.route });
         let routed = tail.map(|payload| RoutedPacket { packet: ClientPacket { src, dst, payload }, route });
-        match stripe.outbox.forward_burst(packet, routed) {
+        match self.outbox.forward_burst(packet, routed) {
             // The connection closed after it was selected.
             Verdict::NotHere(packet) => Verdict::LinkDown((packet, tail)),
             verdict => verdict.map(|packet| (packet, tail)),
@@ -66,10 +76,23 @@ impl<'a, 'b> PacketForwarder<Burst<'a, 'b>> for StripeSlot {
     }
 }
 
-/// The link from this node to another.
+/// Queues the packets on the connection of their flow, or the next one that is up.
+pub(super) fn forward_burst<'a, 'b>(
+    stripes: &[impl PacketForwarder<Burst<'a, 'b>>],
+    packet: RoutedPacket,
+    tail: &'a mut BurstTail<'b>,
+) -> Verdict<RoutedPacket> {
+    let Some(first) = (flow_hash(&packet.packet.src, &packet.packet.dst) as usize).checked_rem(stripes.len()) else {
+        return Verdict::LinkDown(packet);
+    };
+    let (before, from) = stripes.split_at(first);
+    ForwarderChain::new(from.iter().chain(before)).forward((packet, tail)).map(|(packet, _)| packet)
+}
+
+/// The connections that this node dials to another.
 #[derive(Debug)]
-pub(crate) struct MeshLink {
-    node: NodeId,
+pub(super) struct MeshLink {
+    pub(super) node: NodeId,
     pub(super) stripes: Vec<StripeSlot>,
     /// Notified when the node may be back, to redial immediately.
     pub(super) retry: Notify,
@@ -88,43 +111,23 @@ impl MeshLink {
 
     /// Whether any connection accepts packets now.
     #[must_use]
-    pub(crate) fn is_up(&self) -> bool {
+    pub(super) fn is_up(&self) -> bool {
         self.stripes.iter().any(|slot| slot.0.load().as_ref().is_some_and(|stripe| stripe.is_up()))
     }
 
-    /// Queues the packets on the connection of their flow, or the next one that is up.
-    pub(super) fn forward_burst(&self, packet: RoutedPacket, tail: &mut BurstTail<'_>) -> Verdict<RoutedPacket> {
-        let count = self.stripes.len();
-        let first = flow_hash(&packet.packet.src, &packet.packet.dst) as usize % count;
-        let stripes = ForwarderChain::new((first..first + count).map(|place| &self.stripes[place % count]));
-        stripes.forward((packet, tail)).map(|(packet, _)| packet)
+    pub(super) fn dialled(&self) -> impl Iterator<Item = Arc<Stripe>> {
+        self.stripes.iter().filter_map(|slot| slot.0.load_full())
     }
 
-    /// Queues a control frame on any connection that is up. Returns false if that fails.
-    pub(super) fn send(&self, frame: ControlFrame) -> bool {
-        self.stripes
-            .iter()
-            .filter_map(|slot| slot.0.load_full())
-            .find(|stripe| stripe.is_up())
-            .is_some_and(|stripe| stripe.outbox.push_control(frame).is_ok())
-    }
-
-    pub(super) fn status(&self) -> LinkStatus {
-        let stripes: Vec<Arc<Stripe>> = self.stripes.iter().filter_map(|slot| slot.0.load_full()).collect();
-        let round_trip_us = stripes.iter().map(|stripe| stripe.round_trip_us.load(Ordering::Relaxed)).find(|us| *us > 0);
+    pub(super) fn status(&self, up: bool) -> LinkStatus {
+        let round_trip_us = self.dialled().map(|stripe| stripe.round_trip_us.load(Ordering::Relaxed)).find(|us| *us > 0);
         LinkStatus {
             node: self.node,
-            up: self.is_up(),
-            stripes_up: stripes.iter().filter(|stripe| stripe.is_up()).count(),
+            up,
+            stripes_up: self.dialled().filter(|stripe| stripe.is_up()).count(),
             stripes: self.stripes.len(),
             round_trip: round_trip_us.map(Duration::from_micros),
             last_error: self.last_error.lock().clone(),
         }
-    }
-}
-
-impl PacketForwarder<RoutedPacket> for MeshLink {
-    fn forward(&self, packet: RoutedPacket) -> Verdict<RoutedPacket> {
-        self.forward_burst(packet, &mut BurstTail::default())
     }
 }

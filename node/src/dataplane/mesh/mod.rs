@@ -1,8 +1,8 @@
 //! Mesh links, which carry packets to the other nodes: `causeway-link/1` over mutual TLS, with the same readers and writers
 //! (`pump`) as clients (`architecture.md` section 2).
 //!
-//! Each node dials every other one. Packets from A to B use the connections that A dialled, so a path that works in only one
-//! direction is still used in that direction.
+//! Each node dials every other one. Packets from A to B use the connections that A dialled. While those are down, they use the
+//! ones that B dialled, so a firewall that blocks one direction loses nothing.
 //!
 //! Other protocols open their own byte streams between nodes (`streams`).
 
@@ -38,7 +38,7 @@ use crate::dataplane::forward::{BurstTail, PacketTaker, Verdict};
 use crate::dataplane::limits::slots::Slots;
 use crate::dataplane::pump::PacketSpawner;
 use crate::dataplane::pump::queues::PumpShared;
-pub(crate) use link::MeshLink;
+use link::{MeshLink, Stripe};
 use metrics::MeshMetrics;
 
 /// The dependencies of a [`Mesh`].
@@ -79,10 +79,12 @@ pub(crate) struct Mesh {
     /// The link to each other node. Only the supervisor writes this, and removes the links of nodes that have left.
     links: ArcSwap<HashMap<NodeId, Arc<MeshLink>>>,
     incoming: Slots<NodeId>,
+    /// The accepted connections on which the dialler takes packets too.
+    duplex: ArcSwap<HashMap<NodeId, Vec<Arc<Stripe>>>>,
     /// The reference point of the timestamps that pings carry.
     started_at: Instant,
     /// The dialled and the accepted connections, with their peers.
-    connections: parking_lot::Mutex<Vec<(NodeId, std::sync::Weak<link::Stripe>)>>,
+    connections: parking_lot::Mutex<Vec<(NodeId, std::sync::Weak<Stripe>)>>,
     metrics: MeshMetrics,
 }
 
@@ -91,9 +93,9 @@ pub(crate) struct Mesh {
 pub(crate) struct LinkStatus {
     /// The other node.
     pub node: NodeId,
-    /// Packets can be sent.
+    /// Packets can be sent, on connections that either node dialled.
     pub up: bool,
-    /// The number of connections that are up.
+    /// The number of connections that this node dialled and that are up.
     pub stripes_up: usize,
     /// The configured number of connections.
     pub stripes: usize,
@@ -112,6 +114,7 @@ impl Mesh {
             parts,
             links: ArcSwap::default(),
             incoming: Slots::default(),
+            duplex: ArcSwap::default(),
             started_at: Instant::now(),
             connections: Default::default(),
             metrics,
@@ -126,14 +129,15 @@ impl Mesh {
         spawner: PacketSpawner,
         cancel: CancellationToken,
     ) -> LinkAcceptor {
-        spawner.spawn(supervisor::run(Arc::clone(self), spawner.clone(), cancel.clone()));
-        LinkAcceptor { mesh: Arc::clone(self), router, spawner, cancel }
+        let context = Context { mesh: Arc::clone(self), router, spawner, cancel };
+        context.spawner.spawn(supervisor::run(context.clone()));
+        LinkAcceptor(context)
     }
 
     /// The state of each link, ordered by node ID.
     #[must_use]
     pub(crate) fn status(&self) -> Vec<LinkStatus> {
-        let mut status: Vec<LinkStatus> = self.links.load().values().map(|link| link.status()).collect();
+        let mut status: Vec<LinkStatus> = self.links.load().values().map(|link| link.status(self.is_up(link.node))).collect();
         status.sort_unstable_by_key(|link| link.node);
         status
     }
@@ -147,11 +151,32 @@ impl Mesh {
     fn link(&self, node: NodeId) -> Option<Arc<MeshLink>> {
         self.links.load().get(&node).cloned()
     }
+
+    /// Changes the accepted connections on which packets can go to `node`.
+    fn edit_duplex(&self, node: NodeId, edit: impl Fn(&mut Vec<Arc<Stripe>>)) {
+        self.duplex.rcu(|duplex| {
+            let mut duplex = HashMap::clone(duplex);
+            edit(duplex.entry(node).or_default());
+            duplex.retain(|_, stripes| !stripes.is_empty());
+            duplex
+        });
+    }
+
+    /// A connection to `node` that is up, preferably one that this node dialled.
+    fn stripe_to(&self, node: NodeId) -> Option<Arc<Stripe>> {
+        let dialled = self.links.load().get(&node)?.dialled().find(|stripe| stripe.is_up());
+        dialled.or_else(|| self.duplex.load().get(&node)?.iter().find(|stripe| stripe.is_up()).cloned())
+    }
+
+    /// Queues a control frame for `node`. Returns false if that fails.
+    fn send(&self, node: NodeId, frame: ControlFrame) -> bool {
+        self.stripe_to(node).is_some_and(|stripe| stripe.outbox.push_control(frame).is_ok())
+    }
 }
 
 impl NodeLinks for Mesh {
     fn is_up(&self, node: NodeId) -> bool {
-        self.links.load().get(&node).is_some_and(|link| link.is_up())
+        self.links.load().get(&node).is_some_and(|link| link.is_up()) || self.stripe_to(node).is_some()
     }
 
     fn forward_to(&self, node: NodeId, packet: RoutedPacket) -> Verdict<RoutedPacket> {
@@ -159,26 +184,32 @@ impl NodeLinks for Mesh {
     }
 
     fn forward_burst_to(&self, node: NodeId, packet: RoutedPacket, tail: &mut BurstTail<'_>) -> Verdict<RoutedPacket> {
-        match self.links.load().get(&node) {
-            Some(link) => link.forward_burst(packet, tail),
-            None => Verdict::LinkDown(packet),
+        let links = self.links.load();
+        let Some(link) = links.get(&node) else { return Verdict::LinkDown(packet) };
+        match link::forward_burst(&link.stripes, packet, tail) {
+            Verdict::LinkDown(packet) => {
+                link::forward_burst(self.duplex.load().get(&node).map_or(&[], Vec::as_slice), packet, tail)
+            }
+            verdict => verdict,
         }
     }
 
     fn tell_stale(&self, node: NodeId, stale: Stale) -> bool {
-        self.links.load().get(&node).is_some_and(|link| link.send(ControlFrame::Stale(stale)))
+        self.send(node, ControlFrame::Stale(stale))
     }
 
     fn send_not_here(&self, node: NodeId, src: NodePublic, dst: NodePublic) {
-        if let Some(link) = self.links.load().get(&node) {
-            link.send(ControlFrame::NotHere { src, dst });
-        }
+        self.send(node, ControlFrame::NotHere { src, dst });
     }
 }
 
 /// Accepts the incoming links of other nodes: the mesh listener's connections with the ALPN `causeway-link/1`.
 #[derive(Clone)]
-pub(crate) struct LinkAcceptor {
+pub(crate) struct LinkAcceptor(Context);
+
+/// What a connection needs to run, whichever node dialled it.
+#[derive(Clone)]
+struct Context {
     mesh: Arc<Mesh>,
     router: Arc<dyn PacketTaker<RoutedPacket>>,
     spawner: PacketSpawner,
@@ -194,6 +225,8 @@ impl std::fmt::Debug for LinkAcceptor {
 impl LinkAcceptor {
     /// [`Self::accept`] for a connection to the mesh port.
     pub(crate) fn accept_tls(&self, stream: causeway_control::MeshStream, peer: NodeId) {
+        // Only an optimisation, for when it carries this node's packets.
+        let _untuned = dial::tune(stream.get_ref().0);
         self.accept(large_reads::LargeReads::new(stream), peer);
     }
 
@@ -204,14 +237,13 @@ impl LinkAcceptor {
     where
         Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Some(slot) = self.mesh.incoming.enter(peer, INCOMING_PER_NODE_MAX) else {
-            self.mesh.metrics.refused("too_many_links");
+        let Some(slot) = self.0.mesh.incoming.enter(peer, INCOMING_PER_NODE_MAX) else {
+            self.0.mesh.metrics.refused("too_many_links");
             tracing::warn!(%peer, "refused a link: the peer node has too many");
             return;
         };
-        let (mesh, router) = (Arc::clone(&self.mesh), Arc::clone(&self.router));
-        let served = connection::serve(io, peer, mesh, router, self.spawner.clone(), self.cancel.child_token());
-        self.spawner.spawn(async move {
+        let served = connection::serve(io, peer, self.0.clone());
+        self.0.spawner.spawn(async move {
             served.await;
             drop(slot);
         });

@@ -12,8 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::dial::dial;
 use super::link::MeshLink;
-use super::{Mesh, connection};
-use crate::dataplane::pump::PacketSpawner;
+use super::{Context, Mesh, connection};
 
 /// The bounds of the exponential backoff between dials, before 50 % jitter.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -27,18 +26,19 @@ struct Dialled {
 }
 
 /// Keeps one link per other node until cancelled.
-pub(super) async fn run(mesh: Arc<Mesh>, spawner: PacketSpawner, cancel: CancellationToken) {
+pub(super) async fn run(context: Context) {
+    let Context { mesh, cancel, .. } = &context;
     let mut nodes = mesh.parts.nodes.clone();
     let mut dialled: HashMap<NodeId, Dialled> = HashMap::new();
-    let mut keep_alive = std::pin::pin!(connection::keep_alive(&mesh));
+    let mut keep_alive = std::pin::pin!(connection::keep_alive(mesh));
     loop {
-        let wanted = wanted(&mesh, &nodes.borrow_and_update());
+        let wanted = wanted(mesh, &nodes.borrow_and_update());
         let leaves = |node: &NodeId, dialled: &Dialled| wanted.get(node) != Some(&dialled.addr);
         for (_, left) in dialled.extract_if(|node, dialled| leaves(node, dialled)) {
             left.cancel.cancel();
         }
         for (node, addr) in wanted {
-            dialled.entry(node).or_insert_with(|| keep_link(&mesh, node, addr, &spawner, &cancel));
+            dialled.entry(node).or_insert_with(|| keep_link(&context, node, addr));
         }
         mesh.links.store(Arc::new(dialled.iter().map(|(node, dialled)| (*node, Arc::clone(&dialled.link))).collect()));
         tokio::select! {
@@ -55,33 +55,19 @@ fn wanted(mesh: &Mesh, nodes: &causeway_control::NodeSet) -> HashMap<NodeId, Str
     others.map(|node| (node.id(), node.record.mesh_addr.clone())).collect()
 }
 
-fn keep_link(mesh: &Arc<Mesh>, node: NodeId, addr: String, spawner: &PacketSpawner, cancel: &CancellationToken) -> Dialled {
-    let link = Arc::new(MeshLink::new(node, mesh.parts.stripes));
-    let cancel = cancel.child_token();
-    for stripe in 0..mesh.parts.stripes {
-        spawner.spawn(keep_stripe(
-            Arc::clone(mesh),
-            Arc::clone(&link),
-            node,
-            addr.clone(),
-            stripe,
-            spawner.clone(),
-            cancel.clone(),
-        ));
+fn keep_link(context: &Context, node: NodeId, addr: String) -> Dialled {
+    let stripes = context.mesh.parts.stripes;
+    let link = Arc::new(MeshLink::new(node, stripes));
+    let context = Context { cancel: context.cancel.child_token(), ..context.clone() };
+    for stripe in 0..stripes {
+        context.spawner.spawn(keep_stripe(context.clone(), Arc::clone(&link), addr.clone(), stripe));
     }
-    Dialled { addr, link, cancel }
+    Dialled { addr, link, cancel: context.cancel }
 }
 
 /// Keeps one connection of a link up.
-async fn keep_stripe(
-    mesh: Arc<Mesh>,
-    link: Arc<MeshLink>,
-    node: NodeId,
-    addr: String,
-    stripe: u8,
-    spawner: PacketSpawner,
-    cancel: CancellationToken,
-) {
+async fn keep_stripe(context: Context, link: Arc<MeshLink>, addr: String, stripe: u8) {
+    let (Context { mesh, cancel, .. }, node) = (&context, link.node);
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let mut has_logged_outage = false;
     loop {
@@ -90,7 +76,7 @@ async fn keep_stripe(
         let attempt = async {
             let (io, _) = dial(&mesh.parts.tls, node, &addr, Alpn::LINK).await.map_err(|error| error.to_string())?;
             tracing::debug!(%node, stripe, "link connected");
-            Ok(connection::run_dialled(io, &mesh, &link, stripe, spawner.clone(), cancel.child_token()).await)
+            Ok(connection::run_dialled(io, &link, stripe, context.clone()).await)
         };
         let outcome = tokio::select! {
             () = cancel.cancelled() => return,

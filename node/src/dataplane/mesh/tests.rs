@@ -197,6 +197,48 @@ async fn a_cut_link_is_passed_by_a_transit_node_until_it_is_back() {
 }
 
 #[tokio::test]
+async fn a_node_that_cannot_dial_sends_on_the_connections_that_it_accepted() {
+    let [a, b] = nodes();
+    let nowhere = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    a.meet(&[(b.id, nowhere)]);
+    b.meet(&[(a.id, a.addr)]);
+    let (x, y) = (key(), key());
+    let at_b = b.connect(y);
+    a.hear(&b, &[a.id]);
+    a.link_up(b.id).await;
+    assert_eq!(a.send(x, y, vec![1]), Ok(()));
+    assert_eq!(b.next(&at_b).await.payload[..], [1]);
+    until("the blocked direction", || !a.mesh.status()[0].last_error.is_empty()).await;
+    assert_eq!((a.mesh.status()[0].up, a.mesh.status()[0].stripes_up), (true, 0));
+    b.meet(&[(a.id, nowhere)]);
+    until("down", || !a.mesh.is_up(b.id) && a.mesh.duplex.load().is_empty()).await;
+    a.rests_balanced().await;
+}
+
+#[tokio::test]
+async fn nothing_is_sent_to_a_dialler_that_has_not_announced_support() {
+    let [a, b] = nodes();
+    let nowhere = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    a.meet(&[(b.id, nowhere)]);
+    let mut stream = intrude(&a, &b, Hello::new(b.id, EPOCH, 0, 1)).await;
+    let (mut decoder, mut buffer) = (LinkDecoder::new(), BytesMut::new());
+    frame::encode_control(&ControlFrame::Ping([1; 8]), &mut buffer);
+    stream.write_all_buf(&mut buffer).await.unwrap();
+    stream.flush().await.unwrap();
+    while decoder.decode(&mut buffer).unwrap() != Some(LinkFrame::Pong([1; 8])) {
+        if buffer.is_empty() {
+            assert!(stream.read_buf(&mut buffer).await.unwrap() > 0);
+        }
+    }
+    until("the link is known", || !a.mesh.status().is_empty()).await;
+    assert!(!a.mesh.is_up(b.id));
+    frame::encode_control(&ControlFrame::Duplex, &mut buffer);
+    stream.write_all_buf(&mut buffer).await.unwrap();
+    stream.flush().await.unwrap();
+    a.link_up(b.id).await;
+}
+
+#[tokio::test]
 async fn a_way_that_cannot_be_asked_to_its_end_is_told_as_far_as_it_is_known() {
     let [a, b] = nodes();
     a.meet(&[(b.id, b.addr)]);

@@ -115,7 +115,7 @@ fn roster(list: &NameList) -> Roster {
     let entries = list.machines.iter().filter_map(|machine| {
         let key = NodePublic::from_bytes(machine.key[..].try_into().ok()?);
         let expiry = machine.expires_us.map(|at_us| if at_us == 0 { Expiry::NotDue } else { Expiry::InHeadscale { at_us } });
-        Some((key, Machine { expiry, ..Machine::new(&machine.id, &machine.name, &machine.user) }))
+        Some((key, Machine { expiry, ..Machine::new(&machine.id, &machine.name, &machine.user).at(&machine.addresses) }))
     });
     entries.collect()
 }

@@ -1,6 +1,7 @@
 //! Rosters, which map client keys to machine and user names. Each roster comes from one source, such as a control server.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -15,6 +16,8 @@ pub(crate) struct Machine {
     pub(crate) id: Box<str>,
     pub(crate) name: Box<str>,
     pub(crate) user: Box<str>,
+    /// Its addresses in the tailnet.
+    pub(crate) addresses: Box<[IpAddr]>,
     /// `None` if the source does not report it.
     pub(crate) expiry: Option<Expiry>,
 }
@@ -41,7 +44,12 @@ impl Expiry {
 impl Machine {
     /// Creates a machine from untrusted text, which is sanitised.
     pub(crate) fn new(id: &str, name: &str, user: &str) -> Self {
-        Self { id: clean_name(id).into(), name: clean_name(name).into(), user: clean_name(user).into(), expiry: None }
+        Self { id: clean_name(id).into(), name: clean_name(name).into(), user: clean_name(user).into(), ..Self::default() }
+    }
+
+    /// Adds those of `addresses` that are valid. A machine has one of each family.
+    pub(crate) fn at(self, addresses: &[String]) -> Self {
+        Self { addresses: addresses.iter().filter_map(|address| address.parse().ok()).take(2).collect(), ..self }
     }
 
     /// As [`Self::new`], for a Tailscale device. Its name is the first label of its MagicDNS name, or else its host name.

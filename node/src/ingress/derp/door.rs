@@ -179,9 +179,15 @@ fn full(connections: Arc<ConnectionGate>, stance: SharedStance) -> impl Fn() -> 
         let keeps_margin = was_full.load(Ordering::Relaxed) && stance.get() != Stance::LastResort;
         let margin = |limit: usize| if keeps_margin { (limit / 20).clamp(1, limit) } else { 1 };
         let reached = |(used, limit): (usize, usize)| (used > limit - margin(limit)).then_some(limit);
-        let by_connections = reached(connections.occupancy()).map(|limit| format!("limits.connections is {limit}"));
-        let by_files = || reached(Descriptor::occupancy()).map(|limit| format!("clients may use {limit} open files (ulimit -n)"));
-        let cause = by_connections.or_else(by_files);
+        // The limit on connections is lowered to fit the one on open files, and raising it would then not help.
+        let files = Descriptor::occupancy();
+        let cause = reached(connections.occupancy()).or_else(|| reached(files)).map(|limit| {
+            if limit == files.1 {
+                format!("clients may use {limit} open files (ulimit -n)")
+            } else {
+                format!("limits.connections is {limit}")
+            }
+        });
         was_full.store(cause.is_some(), Ordering::Relaxed);
         cause.into_iter().map(|cause| format!("the node is full: {cause}")).collect()
     }

@@ -152,6 +152,7 @@ struct Device {
     name: Option<String>,
     hostname: Option<String>,
     user: Option<String>,
+    addresses: Option<Vec<String>>,
     authorized: Option<bool>,
     expires: Option<String>,
     key_expiry_disabled: Option<bool>,
@@ -166,7 +167,10 @@ impl Device {
         let key = self.node_key?.parse().ok().filter(|_| self.authorized != Some(false))?;
         let [id, name, hostname, user] = [self.node_id, self.name, self.hostname, self.user].map(Option::unwrap_or_default);
         let expiry = Some(if has_expired { Expiry::PassedInTailscale } else { Expiry::NotDue });
-        Some((key, Machine { expiry, ..Machine::of_tailscale(&id, &name, &hostname, &user) }))
+        Some((
+            key,
+            Machine { expiry, ..Machine::of_tailscale(&id, &name, &hostname, &user).at(&self.addresses.unwrap_or_default()) },
+        ))
     }
 }
 

@@ -144,6 +144,8 @@ struct PeerStatus {
     host_name: String,
     #[serde(rename = "UserID")]
     user_id: i64,
+    #[serde(rename = "TailscaleIPs")]
+    addresses: Option<Vec<String>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -158,7 +160,8 @@ impl DaemonStatus {
         let users = self.user.unwrap_or_default();
         let peers = self.peer.unwrap_or_default().into_values().chain(self.own).filter_map(|peer| {
             let user = users.get(&peer.user_id).map_or("", |user| &user.login_name);
-            Some((peer.public_key.parse().ok()?, Machine::of_tailscale(&peer.id, &peer.dns_name, &peer.host_name, user)))
+            let machine = Machine::of_tailscale(&peer.id, &peer.dns_name, &peer.host_name, user);
+            Some((peer.public_key.parse().ok()?, machine.at(&peer.addresses.unwrap_or_default())))
         });
         (self.backend_state == "Running").then(|| peers.collect())
     }

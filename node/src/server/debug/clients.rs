@@ -276,7 +276,7 @@ mod tests {
             let software = Software {
                 app_name: if n.is_multiple_of(2) { "even" } else { "" }.into(),
                 protocol_version: 2,
-                ideal_node: None,
+                ..Software::default()
             };
             let client = pages
                 .parts

@@ -76,6 +76,7 @@ causeway cluster status
 # In a script: wait up to two minutes for a healthy fleet
 causeway cluster status --wait healthy=2m -o json"
         }
+        "cluster webhook" => "causeway cluster webhook --url-file slack-url.txt --test",
         "cluster ca" => "causeway cluster ca > fleet-ca.pem",
         "node ls" => {
             r"

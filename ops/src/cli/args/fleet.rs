@@ -100,8 +100,22 @@ pub(crate) enum ClusterCommand {
     /// Raises the fleet to the highest feature level that all its nodes support. This enables the features of that
     /// level. Releases that do not support it can no longer join.
     RaiseLevel,
-    /// Print the fleet CA certificate (PEM), for --ca.
+    /// Print the fleet CA certificates (PEM), for --ca.
     Ca,
+    /// Show, set or test the URL that gets a message when a failure begins and when it ends.
+    ///
+    /// The message is JSON with a `text`, as Slack and Mattermost expect it.
+    Webhook {
+        /// Set the URL to the one in this file, or in standard input for `-`. It is a secret, so it is no argument.
+        #[arg(long, value_name = "FILE")]
+        url_file: Option<PathBuf>,
+        /// Remove the webhook.
+        #[arg(long, conflicts_with_all = ["url_file", "test"])]
+        remove: bool,
+        /// Send a test message.
+        #[arg(long)]
+        test: bool,
+    },
 }
 
 impl From<JoinPolicy> for v1::JoinPolicy {

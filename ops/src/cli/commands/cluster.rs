@@ -269,6 +269,7 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
             let raised = Raised { feature_level: response.get_ref().feature_level };
             Ok(output.one(&raised, || format!("the fleet uses feature level {}\n", raised.feature_level))?)
         }
+        ClusterCommand::Webhook { url_file, remove, test } => super::webhook::run(url_file, remove, test, settings, output).await,
         ClusterCommand::Ca => {
             let ca = FleetCa { pem: formation::fleet_ca_pem(&mut settings.open().await?).await? };
             Ok(output.one(&ca, || ca.pem.clone())?)

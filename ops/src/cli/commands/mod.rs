@@ -46,6 +46,7 @@ pub(crate) mod turbo;
 pub(crate) mod tx3;
 mod ui;
 mod usage;
+mod webhook;
 
 use std::io::Write;
 

@@ -5,8 +5,10 @@ mod watch;
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use causeway_rpc::health::{UNSEEN_HEADER, absence, caveat};
 use causeway_rpc::v1;
 use futures::StreamExt;
+use prost::Message;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
@@ -17,7 +19,7 @@ use crate::client::api::Operator;
 use crate::client::connection::{Settings, open_monitored};
 use crate::client::machines::{self, History, Identity, LastSeen, Unanswered, check_complete};
 use crate::client::names::{Names, node_id_text};
-use crate::observe::presence::{Entry, Space, bytes_of, number};
+use crate::observe::presence::{Entry, Space, bytes_of, number, serialize_names};
 
 /// The maximum number of presence entries or changes whose client names are looked up in one request.
 const BATCH_LEN: usize = 10_000;
@@ -61,6 +63,8 @@ struct Counts {
     home_claims: u64,
     by_node: Vec<NodeCount>,
     space: &'static str,
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "serialize_names")]
+    unseen: Vec<v1::UnseenNode>,
 }
 
 #[derive(Serialize)]
@@ -114,9 +118,17 @@ pub(crate) async fn run(command: PresenceCommand, settings: &Settings, output: &
                 home_claims: counts.home_claims,
                 by_node: by_node.collect(),
                 space: space.name(),
+                unseen: counts.unseen,
             };
+            warn_of(&counts.unseen);
             Ok(output.one(&counts, || counts_text(&counts))?)
         }
+    }
+}
+
+fn warn_of(unseen: &[v1::UnseenNode]) {
+    if let Some(caveat) = caveat(unseen) {
+        note(&format!("warning: the answer may be incomplete, because {caveat}"));
     }
 }
 
@@ -134,7 +146,9 @@ async fn get(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let entry = match Entry::fetch(operator, key, space, consistent).await {
-        Err(Failure::NotFound(why)) if space == Space::Derp => return explain_absence(operator, key, why, output).await,
+        Err(failure @ (Failure::NotFound(_) | Failure::Unreachable(_))) if space == Space::Derp => {
+            return explain_absence(operator, key, failure, output).await;
+        }
         entry => entry?,
     };
     let identity = machines::identify(operator, with_names(space, [bytes_of(key)].into_iter())).await.into_values().next();
@@ -143,22 +157,30 @@ async fn get(
         named.entry.text().replacen('\n', &format!("{}\n", format!("  {}", named.identity.text()).trim_end()), 1)
     })?;
     if !named.entry.claims.iter().any(|claim| claim.valid) {
-        return Err(Failure::NotFound("no node in the fleet has a valid claim on this key".to_owned()));
+        return Err(match &named.entry.unseen[..] {
+            [] => Failure::NotFound("no node in the fleet has a valid claim on this key".to_owned()),
+            unseen => absence(unseen).into(),
+        });
     }
+    warn_of(&named.entry.unseen);
     Ok(())
 }
 
-/// Prints what the nodes remember of a client without claims, and fails with `why`.
-async fn explain_absence(operator: &Operator, key: KeyArg, why: String, output: &mut Output<'_>) -> Result<(), Failure> {
+/// Prints what the nodes remember of a client without claims, and returns `failure`.
+async fn explain_absence(operator: &Operator, key: KeyArg, failure: Failure, output: &mut Output<'_>) -> Result<(), Failure> {
     let History { identity, last_seen, unanswered, .. } = machines::history(operator, bytes_of(key)).await;
     if let Some(identity) = identity {
-        let entry = Entry { key: key.0.to_text(), claims: Vec::new(), space: Space::Derp.name() };
+        let entry = Entry { key: key.0.to_text(), claims: Vec::new(), space: Space::Derp.name(), unseen: Vec::new() };
         let seen = LastSeen::describe(last_seen.as_ref());
         let text = format!("{}  {}\n{seen}", entry.key, identity.text());
         output.one(&NamedEntry { entry, identity, last_seen }, || text)?;
     }
-    let silent = Unanswered::list(&unanswered).map(|nodes| format!("; it may have been on a node that did not answer: {nodes}"));
-    Err(Failure::NotFound(why + &silent.unwrap_or_default()))
+    Err(match (failure, Unanswered::list(&unanswered)) {
+        (Failure::NotFound(why), Some(nodes)) => {
+            Failure::NotFound(format!("{why}; it may have been on a node that did not answer: {nodes}"))
+        }
+        (failure, _) => failure,
+    })
 }
 
 async fn list(
@@ -178,8 +200,10 @@ async fn list(
     let nodes = if asked.region_id == 0 { Vec::new() } else { Names::fetch(operator).await?.0 };
     // Request one entry more than is shown, to find out whether there are more.
     let one_more = if is_filtered || asked.limit == 0 { 0 } else { asked.limit.saturating_add(1) };
-    let mut stream =
-        operator.list_presence(v1::ListPresenceRequest { limit: one_more, ..asked }).await?.into_inner().chunks(BATCH_LEN);
+    let response = operator.list_presence(v1::ListPresenceRequest { limit: one_more, ..asked }).await?;
+    let header = response.metadata().get_bin(UNSEEN_HEADER).and_then(|value| value.to_bytes().ok());
+    warn_of(&v1::PresenceEntry::decode(header.unwrap_or_default()).unwrap_or_default().unseen);
+    let mut stream = response.into_inner().chunks(BATCH_LEN);
     let (mut entries, mut shown, mut more) = (Vec::new(), 0, false);
     while !more && let Some(batch) = stream.next().await {
         let mut batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;

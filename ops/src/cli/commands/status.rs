@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use causeway_proto::checks::{Code, Subject};
 use causeway_proto::text::printable;
-use causeway_rpc::v1::NodeSummary;
-use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink};
+use causeway_rpc::health::Server;
+use causeway_rpc::v1::{Accepting, NodeSummary};
+use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink, Note};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -45,6 +46,7 @@ struct View {
     relays: Vec<Relay>,
     links: Vec<MapLink>,
     findings: Vec<Cause>,
+    notes: Vec<Note>,
     /// The current step of an unfinished `init` or `join` on this machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     unfinished: Option<String>,
@@ -68,12 +70,13 @@ pub(super) async fn open(settings: &Settings) -> Result<Operator, Failure> {
 pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut operator = open(settings).await?;
     let mut health = settled_health(&mut operator).await?;
-    let fleet = operator.monitor()?.get_fleet(GetFleetRequest::default()).await.map(|fleet| fleet.into_inner().nodes);
+    let fleet =
+        operator.monitor()?.get_fleet(GetFleetRequest::default()).await.map(tonic::Response::into_inner).unwrap_or_default();
     let stats = |summary: &NodeSummary| {
         let id = node_id_text(summary.node.as_ref()?.node_id);
-        fleet.iter().flatten().find(|node| node.id == id)?.stats.as_ref()
+        fleet.nodes.iter().find(|node| node.id == id)?.stats.as_ref()
     };
-    let relays: Vec<Relay> = health.cluster.nodes.iter().filter_map(|node| relay(node, &health.findings, stats(node))).collect();
+    let relays: Vec<Relay> = health.cluster.nodes.iter().filter_map(|node| relay(node, stats(node))).collect();
     let accepts_clients = relays.iter().any(|relay| relay.accepts_clients);
     if accepts_clients {
         fail_without_relay(&mut health.findings);
@@ -81,12 +84,13 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
     let (unfinished, installer) = local_setup(settings);
     if unfinished.is_some() {
         // A missing policy is expected during setup, because `init` has yet to apply it.
-        health.findings.retain(|finding| Code::named(&finding.code) != Some(Code::PolicyMissing));
+        health.findings.retain(|finding| finding.code() != Some(Code::PolicyMissing));
     }
     let view = View {
         ok: unfinished.is_none() && health.state != State::Failing && accepts_clients && !is_cut_off(&health),
-        open: fleet.iter().flatten().flat_map(|node| &node.stats).any(|stats| stats.open),
+        open: fleet.nodes.iter().flat_map(|node| &node.stats).any(|stats| stats.open),
         findings: causes::of(&health.findings),
+        notes: fleet.notes.into_iter().chain(lease_notes(&health)).collect(),
         machines: health.cluster.clients,
         relays,
         links: health.map_links,
@@ -101,6 +105,15 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
         ));
     }
     if view.ok { Ok(()) } else { Err(Failure::Other { code: 1, text: String::new() }) }
+}
+
+/// Says which nodes are about to restart. No finding does while they serve.
+fn lease_notes(health: &Summary) -> impl Iterator<Item = Note> {
+    health.cluster.nodes.iter().filter(|summary| summary.accepting() >= Accepting::Unverified).filter_map(|summary| {
+        let node = summary.node.as_ref()?;
+        let lease = health.cluster.leases.iter().find(|lease| lease.node_id == node.node_id && lease.reason().is_rollout())?;
+        Some(Note { code: "upgrade".to_owned(), message: format!("`{}` serves during its upgrade ({})", node.name, lease.why) })
+    })
 }
 
 /// Whether Terraform manages the connected node. This can be detected only for the node at this machine's default socket.
@@ -143,8 +156,11 @@ impl View {
         if let Some(step) = &self.unfinished {
             return format!("Setup has not finished.\n\nfailure: {}", printable(step));
         }
-        let (working, unverified): (Vec<&Relay>, Vec<&Relay>) =
-            self.relays.iter().filter(|relay| relay.accepts_clients).partition(|relay| relay.is_proven);
+        let (working, unverified): (Vec<&Relay>, Vec<&Relay>) = self
+            .relays
+            .iter()
+            .filter(|relay| relay.accepting != Accepting::No)
+            .partition(|relay| relay.accepting == Accepting::Yes);
         let mut cut_off: Vec<String> =
             self.links.iter().filter(|link| link.no_working_entry).map(|link| one_line(&link.network)).collect();
         cut_off.dedup();
@@ -180,13 +196,9 @@ impl View {
     fn text(&self, installer: Option<&str>) -> String {
         let mut table = Table::new(["REGION", "NODE", "ADDRESS", "STATE", "CLIENTS", "ACCEPTING"]);
         for relay in &self.relays {
-            let accepting = match (relay.accepts_clients, relay.is_proven) {
-                (true, true) => "yes",
-                (true, false) => "unknown",
-                (false, _) => "no",
-            };
-            let clients = if relay.is_isolated { "unknown".to_owned() } else { relay.clients.to_string() };
-            table.row([&relay.region, &relay.node, &relay.address, relay.state, &clients, accepting].map(str::to_owned));
+            let accepting = if relay.accepting == Accepting::Unverified { Accepting::Unknown } else { relay.accepting };
+            let clients = if relay.clients_unknown { "unknown".to_owned() } else { relay.clients.to_string() };
+            table.row([&relay.region, &relay.node, &relay.address, &relay.state, &clients, &accepting.word()].map(String::clone));
         }
         let links = if self.links.is_empty() { String::new() } else { format!("\n{}", self.link_table()) };
         let is_counted_twice = self.relays.iter().map(|relay| relay.clients).sum::<u64>() > self.machines;
@@ -197,7 +209,7 @@ impl View {
             machines => format!("\n{machines} machines are connected.{remark}\n"),
         };
         let findings: String = self.findings.iter().map(Cause::text).collect();
-        let mut notes = displacement_notes(&self.relays) + &failover_notes(&self.links);
+        let mut notes = displacement_notes(&self.relays) + &failover_notes(&self.links, self.relays.len());
         if self.links.is_empty() && self.relays.len() > 1 {
             notes += &format!("\nnote: {NO_LINK}\n");
         }
@@ -207,14 +219,15 @@ impl View {
         {
             notes += &format!("\nnote: {installer}\n");
         }
+        notes.extend(self.notes.iter().map(|note| format!("\nnote: {}\n", one_line(&note.message))));
         format!("{}\n\n{table}{machines}{links}{}{findings}{notes}", self.headline(), latest_changes(&self.links))
     }
 
     fn link_table(&self) -> Table {
         let mut table = Table::new(["NETWORK", "CONTROL SERVER", "ADDRESS", "LINK", "SERVED MAP", "FAILOVER"]);
         for link in &self.links {
-            let failover = match (link.server.as_str(), link.failover) {
-                ("unknown", _) => "unknown",
+            let failover = match (link.server(), link.failover) {
+                (Server::Unknown, _) => "unknown",
                 (_, true) => "yes",
                 (_, false) => "no",
             };
@@ -238,6 +251,7 @@ mod tests {
             relays: Vec::new(),
             links: Vec::new(),
             findings: Vec::new(),
+            notes: Vec::new(),
             unfinished: None,
         };
         assert!(!view.text(Some(TERRAFORM)).contains("terraform apply"));

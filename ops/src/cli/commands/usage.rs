@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use causeway_rpc::report::{DAY_SECONDS, day_of};
-use causeway_rpc::wire::networks::{Budget, GetBudgetsRequest, GetUsageRequest, Grouping, Report, UsageRow};
+use causeway_rpc::wire::networks::{Budget, GetBudgetsRequest, GetUsageRequest, Grouping, Report};
 use serde::Serialize;
 
 use crate::base::failure::Failure;
@@ -13,56 +13,7 @@ use crate::cli::args::{By, UsageArgs};
 use crate::client::api::receive;
 use crate::client::connection::Settings;
 use crate::client::machines::{Unanswered, check_complete};
-
-/// One row of the usage report. Only the columns of the `--by` grouping are set.
-#[derive(Serialize)]
-struct Row<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    node: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    network: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    machine: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    user: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    protocol: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    id: Option<&'a str>,
-    sent_bytes: u64,
-    received_bytes: u64,
-}
-
-/// The text columns of a grouping, as in [`Row`].
-const fn columns(by: By) -> &'static [&'static str] {
-    match by {
-        By::Network => &["network"],
-        By::User => &["network", "user"],
-        By::Machine => &["network", "machine", "user", "protocol", "id"],
-        By::Node => &["node"],
-        By::Protocol => &["protocol"],
-    }
-}
-
-impl<'a> Row<'a> {
-    fn new(row: &'a UsageRow, by: By) -> Self {
-        let column = |name, value: &'a str| columns(by).contains(&name).then_some(value);
-        Self {
-            node: column("node", &row.node),
-            network: column("network", &row.network),
-            machine: column("machine", &row.machine),
-            user: column("user", &row.user),
-            protocol: column("protocol", &row.protocol),
-            id: column("id", &row.id),
-            sent_bytes: row.sent_bytes,
-            received_bytes: row.received_bytes,
-        }
-    }
-
-    fn texts(&self) -> impl Iterator<Item = &'a str> {
-        [self.node, self.network, self.machine, self.user, self.protocol, self.id].into_iter().flatten()
-    }
-}
+use crate::observe::usage::{Row, columns, csv};
 
 #[derive(Serialize)]
 struct UsageView<'a> {
@@ -127,20 +78,20 @@ async fn usage(args: &UsageArgs, settings: &Settings, output: &mut Output<'_>) -
         ..GetUsageRequest::default()
     };
     let Report { usage, unanswered, .. } = receive(settings.open().await?.networks()?.get_usage(request).await).await?;
-    let (rows, unanswered) = (usage.iter().map(|row| Row::new(row, args.by)).collect(), Unanswered::of(unanswered));
+    let (rows, unanswered) = (usage.iter().map(|row| Row::new(row, by)).collect(), Unanswered::of(unanswered));
     let view = UsageView { since: date(first_day), until: date(last_day), by: args.by, rows, unanswered: &unanswered };
     match output.format() {
-        _ if args.csv => output.raw(&view.csv().context("failed to write CSV")?)?,
+        _ if args.csv => output.raw(&csv(&usage, by).context("failed to write CSV")?)?,
         Format::Jsonl => output.list(&view.rows, |_| Table::default())?,
-        Format::Table | Format::Json => output.one(&view, || view.text())?,
+        Format::Table | Format::Json => output.one(&view, || view.text(by))?,
     }
     Ok(unanswered)
 }
 
 impl UsageView<'_> {
-    fn text(&self) -> String {
+    fn text(&self, by: Grouping) -> String {
         let mut table = Table::properties();
-        let titles = columns(self.by).iter().chain(&["sent", "received"]);
+        let titles = columns(by).iter().chain(&["sent", "received"]);
         table.push(titles.map(|title| title.to_uppercase()));
         for row in &self.rows {
             table.push(row.texts().map(str::to_owned).chain([row.sent_bytes, row.received_bytes].map(bytes)));
@@ -149,26 +100,6 @@ impl UsageView<'_> {
         let (sent, received) = (total(|row| row.sent_bytes), total(|row| row.received_bytes));
         format!("{table}\nclients sent {sent} and received {received} from {} through {} (UTC)\n", self.since, self.until)
     }
-
-    fn csv(&self) -> anyhow::Result<Vec<u8>> {
-        let mut csv = csv::Writer::from_writer(Vec::new());
-        csv.write_record(columns(self.by).iter().chain(&["sent_bytes", "received_bytes"]))?;
-        for row in &self.rows {
-            csv.write_record(
-                row.texts().map(spreadsheet_text).chain([row.sent_bytes, row.received_bytes].map(|bytes| bytes.to_string())),
-            )?;
-        }
-        Ok(csv.into_inner()?)
-    }
-}
-
-/// Keeps a spreadsheet from evaluating a name as a formula, also where it splits cells at semicolons.
-fn spreadsheet_text(text: &str) -> String {
-    let defuse = |part: &str| {
-        let is_formula = part.trim_start_matches([' ', '"']).starts_with(['=', '+', '-', '@', '\t']);
-        format!("{}{part}", if is_formula { "'" } else { "" })
-    };
-    causeway_proto::text::printable(text).split(';').map(defuse).collect::<Vec<_>>().join(";")
 }
 
 pub(super) async fn run_budget(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -225,23 +156,4 @@ fn date(day: u32) -> String {
         .ok()
         .and_then(|seconds| time::OffsetDateTime::from_unix_timestamp(seconds).ok());
     start.map_or_else(|| format!("day {day}"), |start| start.date().to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_stay_text_in_csv() {
-        let row = |machine: &str| UsageRow { machine: machine.to_owned(), sent_bytes: 1, ..UsageRow::default() };
-        let usage = ["=cmd|' /C calc'!A0", "a,\"b\"", "x;@SUM(1)", "\u{1b}[2J"].map(row);
-        let rows = usage.iter().map(|row| Row::new(row, By::Machine)).collect();
-        let view = UsageView { since: String::new(), until: String::new(), by: By::Machine, rows, unanswered: &[] };
-        let expected = "network,machine,user,protocol,id,sent_bytes,received_bytes\n\
-                        ,'=cmd|' /C calc'!A0,,,,1,0\n\
-                        ,\"a,\"\"b\"\"\",,,,1,0\n\
-                        ,x;'@SUM(1),,,,1,0\n\
-                        ,\\u{1b}[2J,,,,1,0\n";
-        assert_eq!(String::from_utf8(view.csv().expect("written")).expect("text"), expected);
-    }
 }

@@ -7,6 +7,7 @@ use anyhow::anyhow;
 use causeway_proto::checks::Code;
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::tunnel::ticket::{Kind, Ticket, secret_hash, token_id};
+use causeway_rpc::health::{LinkState, Served};
 use causeway_rpc::wire::monitor::{Finding, Health, MapLink};
 use causeway_rpc::wire::networks::GetNamesDigestRequest;
 use causeway_rpc::wire::tokens::token_change::Action;
@@ -173,7 +174,7 @@ impl Installed {
         }
         let Some(voter) = voter else { return Ok(None) };
         let (_, health) = voter.cluster_health().await?;
-        let is_behind = |link: &MapLink| Some(&link.token) == self.token_id().as_ref() && link.served == "behind";
+        let is_behind = |link: &MapLink| Some(&link.token) == self.token_id().as_ref() && link.served() == Served::Behind;
         let why = if !self.is_running {
             "its services are stopped or disabled".to_owned()
         } else if self.valid_token(voter).await?.is_none() {
@@ -353,7 +354,7 @@ pub(super) async fn wait_served(desired: &Desired, operator: &mut Operator) -> R
         let stale_names = names_problem(&health).map(|problem| format!("the link to update the names: {problem}"));
         let link: MapLink = health.map_links.into_iter().find(|link| link.token == token_id).unwrap_or_default();
         let names = GetNamesDigestRequest { network: DEFAULT_NETWORK.to_owned() };
-        let awaited = if link.state != "alive" || link.served != "current" {
+        let awaited = if link.state() != LinkState::Alive || link.served() != Served::Current {
             "Headscale to serve the fleet's map"
         } else if needs_names && operator.networks()?.get_names_digest(names).await?.into_inner().digest.is_empty() {
             "the names of Headscale's machines; to do without, add \"--no-names\" to `headscale.link_arguments`"

@@ -133,5 +133,5 @@ pub(super) async fn wait_probed(plan: &Plan<'_>, operator: &mut Operator) -> Res
 /// The warnings and notes of `causeway status`, one paragraph each.
 pub(super) fn warnings(health: &Summary) -> String {
     let findings: String = causes::of(&health.findings).iter().map(causes::Cause::text).collect();
-    (findings + &failover_notes(&health.map_links)).trim().to_owned()
+    (findings + &failover_notes(&health.map_links, health.cluster.nodes.len())).trim().to_owned()
 }

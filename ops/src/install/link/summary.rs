@@ -57,7 +57,9 @@ pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, 
     }
     let has_failover = choice == Some("true") && obstacle.is_none();
     if has_failover {
-        lines.push("Failover is on: each region also lists the nodes of other regions, after its own.".to_owned());
+        lines.push(
+            "The map is ready for failover: each region also lists the nodes of any other regions, after its own.".to_owned(),
+        );
         lines.extend(shared_server(link));
         lines.extend(is_tailscale.then(|| ORDER_UNKNOWN.to_owned()));
     } else if choice != Some("false") {

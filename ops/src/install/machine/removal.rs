@@ -186,7 +186,7 @@ async fn check_gone(machine: &Machine, why: &str, ports: &[u16]) -> Result<(), F
     let cause = SshFailure::of(why);
     check_ssh_is_silent(machine, why, cause).await?;
     let host = machine.ssh.host.as_str();
-    let dial = async |port: &u16| timeout(DIAL_TIMEOUT, causeway_dial::connect((host, *port))).await.ok()?.ok().map(|_| *port);
+    let dial = async |port: &u16| timeout(DIAL_TIMEOUT, causeway_dial::connect_to(host, *port)).await.ok()?.ok().map(|_| *port);
     match join_all(ports.iter().map(dial)).await.into_iter().flatten().next() {
         Some(port) => Err(refusal(machine, &format!("{why}\n{host} still answers on port {port}."), cause)),
         None => Ok(()),

@@ -9,6 +9,7 @@ use crate::base::output::one_line;
 #[serde(rename_all = "snake_case")]
 pub(super) enum Cause {
     Expired,
+    Unlisted,
     Refused,
     NodeUnanswered,
     MapOutdated,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use causeway_proto::checks::Code;
+use causeway_rpc::health::{FleetState, LinkState, Served, Server};
 use causeway_rpc::wire::monitor::{Health, MapLink, Refusal};
 
 use super::answer::{Answer, Cause};
@@ -35,6 +36,13 @@ impl Evidence<'_> {
             ));
         }
         answers.extend(self.refused());
+        if answers.is_empty() && *self.login == Login::Unlisted {
+            answers.push(Answer::new(
+                Cause::Unlisted,
+                "Headscale does not list this key: the machine was deleted there, or has logged in again with another key.",
+                "Look it up with `headscale nodes list`. A new machine can take 30 s to show here.",
+            ));
+        }
         if !self.is_connected {
             if answers.is_empty() {
                 answers.push(self.absent());
@@ -49,11 +57,11 @@ impl Evidence<'_> {
     pub(super) fn doubt_about_login(&self) -> Option<Answer> {
         // A machine that Headscale does not know has no login that could expire.
         let is_unregistered = !self.is_connected && self.refusals.iter().any(|refusal| refusal.reason == "url_denied");
-        if is_unregistered || self.links().any(|link| link.server == "tailscale") {
+        if is_unregistered || self.links().any(|link| link.server() == Server::Tailscale) {
             return None;
         }
-        let is_followed = self.links().any(|link| link.state == "alive");
-        let has_stopped = self.links().any(|link| matches!(&*link.state, "dead" | "finished"));
+        let is_followed = self.links().any(|link| link.state() == LinkState::Alive);
+        let has_stopped = self.links().any(|link| matches!(link.state(), LinkState::Dead | LinkState::Finished));
         let message = if has_stopped && !is_followed {
             "No `causeway link` is reporting for its network, so an expiry or a new login may be missing here."
         } else if *self.login == Login::Unknown {
@@ -99,7 +107,7 @@ impl Evidence<'_> {
 
     /// Describes the lines in these nodes' key lists that may be comments. Empty if there are none.
     fn doubtful_lines(&self, nodes: &[&str]) -> String {
-        let findings = self.health.findings.iter().filter(|finding| Code::named(&finding.code) == Some(Code::KeyListDoubtful));
+        let findings = self.health.findings.iter().filter(|finding| finding.code() == Some(Code::KeyListDoubtful));
         let findings: Vec<_> = findings.filter(|finding| nodes.contains(&&*finding.node)).collect();
         // Show one node's findings only, because the nodes usually have the same lists.
         let of_one_node = findings.iter().filter(|finding| finding.node == findings[0].node);
@@ -118,7 +126,7 @@ impl Evidence<'_> {
         let next_step = if self.last_seen.is_some_and(|seen| seen.reason == "not_admitted") {
             "Check that it has not been deleted from its control server (`headscale nodes list`), or blocked by a key list."
                 .to_owned()
-        } else if self.health.state == "healthy" {
+        } else if self.health.state() == FleetState::Healthy {
             CHECK_MACHINE.to_owned()
         } else {
             format!("Run `causeway status` first: the fleet's state is `{}`. {CHECK_MACHINE}", self.health.state)
@@ -159,9 +167,9 @@ fn after_refusal(reason: &str) -> &'static str {
 fn outdated_map(link: &MapLink) -> Option<Answer> {
     let problem = if link.no_working_entry {
         "its control server's map has no working relay of this fleet"
-    } else if link.served == "behind" {
+    } else if link.served() == Served::Behind {
         "its control server serves an older map than the fleet's"
-    } else if link.state == "dead" {
+    } else if link.state() == LinkState::Dead {
         "it has stopped fetching the map"
     } else {
         return None;
@@ -173,9 +181,9 @@ fn outdated_map(link: &MapLink) -> Option<Answer> {
 
 /// Why the fleet may not know a machine's name.
 pub(super) fn unknown_name(links: &[MapLink]) -> &'static str {
-    if links.iter().any(|link| link.state == "dead") {
+    if links.iter().any(|link| link.state() == LinkState::Dead) {
         "A `causeway link` has stopped, so new machines are missing: run `causeway status`"
-    } else if links.iter().any(|link| link.state == "alive") {
+    } else if links.iter().any(|link| link.state() == LinkState::Alive) {
         "If the control server does not list the machine either (`headscale nodes list`), log in on the machine. \
          Otherwise wait 30 s, then check that `causeway link` logs \"pushed the names\""
     } else {

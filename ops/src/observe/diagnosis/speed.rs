@@ -111,7 +111,8 @@ impl Path<'_> {
         let full_line =
             if is_queue_explained { None } else { self.node_uplink().or_else(|| self.downlink()).or_else(|| self.uplink()) };
         let distance = self.distance(full_line.is_some());
-        [full_line, loss, distance].into_iter().flatten().collect()
+        // What was measured comes before what is inferred.
+        [loss, full_line, distance].into_iter().flatten().collect()
     }
 
     /// The rate towards the client. TCP acknowledgements are preferred as the measure, because the node writes to a large socket

@@ -55,28 +55,28 @@ impl Cause {
 }
 
 pub(crate) fn has(findings: &[Finding], node: &str, code: Code) -> bool {
-    findings.iter().any(|finding| finding.node == node && finding.code == code.entry().name)
+    findings.iter().any(|finding| finding.node == node && finding.code() == Some(code))
 }
 
 /// Whether another finding explains this one, and has its remedy.
 fn is_consequence(finding: &Finding, all: &[Finding]) -> bool {
-    let is_warning = finding.severity == Severity::Warning.name();
-    match Code::named(&finding.code) {
+    let is_warning = finding.severity() == Severity::Warning;
+    match finding.code() {
         Some(Code::NodeFull) => is_warning && has(all, &finding.node, Code::EgressBudgetSpent),
         Some(Code::CertificateUntrusted) => is_warning && has(all, &finding.node, Code::CertificateDoubtful),
         // Both follow from `port_unreachable`, because nothing answers at that address.
         Some(Code::StunUnanswered | Code::AddressUnreachable) => all.iter().any(|other| {
-            other.code == Code::PortUnreachable.entry().name
+            other.code() == Some(Code::PortUnreachable)
                 && other.node == finding.node
                 && (is_warning || other.severity == finding.severity)
         }),
         // This finding is a warning only if the node lags because a mesh link is down, which is reported separately.
         Some(Code::RaftFault) => is_warning,
         Some(Code::PolicyMissing) => {
-            has(all, &finding.node, Code::NodeNotSynced) || all.iter().any(|other| other.code == Code::NoFleet.entry().name)
+            has(all, &finding.node, Code::NodeNotSynced) || all.iter().any(|other| other.code() == Some(Code::NoFleet))
         }
         Some(Code::NodeNotSynced) => has(all, "", Code::FleetSplit),
-        Some(Code::LeaderUnreachable) => all.iter().any(|other| other.code == Code::LinkDown.entry().name),
+        Some(Code::LeaderUnreachable) => all.iter().any(|other| other.code() == Some(Code::LinkDown)),
         _ => false,
     }
 }
@@ -90,7 +90,7 @@ fn have_one_cause(one: &Finding, other: &Finding) -> bool {
     if one.severity != other.severity {
         return false;
     }
-    match (Code::named(&one.code), Code::named(&other.code)) {
+    match (one.code(), other.code()) {
         // Both ends report a broken mesh link.
         (Some(Code::LinkDown), Some(Code::LinkDown)) => true,
         _ => one.code == other.code && report(one).is_some() && report(one) == report(other),
@@ -109,8 +109,8 @@ pub(crate) fn of(findings: &[Finding]) -> Vec<Cause> {
     // List a changed address first, because it may explain the other failures. List a lost quorum after them, because it is their
     // effect.
     groups.sort_by_key(|group| {
-        let code = Code::named(&group[0].code);
-        (code != Some(Code::AddressChanged), group[0].severity != Severity::Failure.name(), code == Some(Code::NoQuorum))
+        let code = group[0].code();
+        (code != Some(Code::AddressChanged), group[0].severity() != Severity::Failure, code == Some(Code::NoQuorum))
     });
     groups.iter().map(|group| merge(group)).collect()
 }

@@ -1,6 +1,7 @@
 //! Interprets the reports of each `causeway link`, the process that delivers the DERP map to a control server.
 
 use causeway_proto::checks::{Code, Severity};
+use causeway_rpc::health::{LinkState, Server};
 use causeway_rpc::wire::monitor::{Finding, MapLink};
 
 use crate::base::output::{one_line, timestamp};
@@ -9,7 +10,7 @@ use crate::observe::advice::{ORDER_UNKNOWN, SILENT_RELAY};
 /// Raises the finding that a network's clients have no relay to a failure. Nodes report it only as a warning, so that rollouts
 /// and drains can continue.
 pub(crate) fn fail_without_relay(findings: &mut [Finding]) {
-    for finding in findings.iter_mut().filter(|finding| finding.code == Code::MapWithoutRelay.entry().name) {
+    for finding in findings.iter_mut().filter(|finding| finding.code() == Some(Code::MapWithoutRelay)) {
         Severity::Failure.name().clone_into(&mut finding.severity);
     }
 }
@@ -30,10 +31,11 @@ pub(crate) fn latest_changes(links: &[MapLink]) -> String {
     if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
-/// Names the silent relays and explains the column `FAILOVER`, one paragraph for each remark.
-pub(crate) fn failover_notes(links: &[MapLink]) -> String {
+/// Names the silent relays and explains the column `FAILOVER`, one paragraph for each remark. With one relay, there is no
+/// failover to explain.
+pub(crate) fn failover_notes(links: &[MapLink], relays: usize) -> String {
     let mut notes = Vec::new();
-    for link in links.iter().filter(|link| link.state == "alive" && !link.silent.is_empty()) {
+    for link in links.iter().filter(|link| link.state() == LinkState::Alive && !link.silent.is_empty()) {
         notes.push(format!(
             "network `{}`: its link on {} gets no answer from `{}`. {SILENT_RELAY}",
             link.network,
@@ -41,10 +43,10 @@ pub(crate) fn failover_notes(links: &[MapLink]) -> String {
             link.silent.join("`, `")
         ));
     }
-    for link in links.iter().filter(|link| !link.no_failover_because.is_empty() && !link.no_working_entry) {
+    for link in links.iter().filter(|link| relays != 1 && !link.no_failover_because.is_empty() && !link.no_working_entry) {
         notes.push(format!("network `{}`: failover is not assured, because {}", link.network, link.no_failover_because));
     }
-    if links.iter().any(|link| link.server == "tailscale" && link.failover_map) {
+    if relays != 1 && links.iter().any(|link| link.server() == Server::Tailscale && link.failover_map) {
         notes.push(ORDER_UNKNOWN.to_owned());
     }
     notes.iter().map(|note| format!("\nnote: {}\n", one_line(note))).collect()

@@ -1,12 +1,11 @@
 //! Whether clients can connect to a node.
 
-use causeway_proto::checks::Code;
 use causeway_proto::derpmap::DERP_PORT_DEFAULT;
-use causeway_rpc::v1::{Availability, NodeSummary, Proof, Verdict};
-use causeway_rpc::wire::monitor::{Finding, NodeStats};
+use causeway_rpc::health::NodeState;
+use causeway_rpc::v1::{Accepting, Availability, NodeSummary, Verdict};
+use causeway_rpc::wire::monitor::NodeStats;
 use serde::Serialize;
 
-use super::causes;
 use crate::base::output::{count, one_line};
 
 #[derive(Serialize)]
@@ -14,51 +13,44 @@ pub(crate) struct Relay {
     pub(crate) region: String,
     pub(crate) node: String,
     pub(crate) address: String,
-    pub(crate) state: &'static str,
+    pub(crate) state: String,
     pub(crate) accepts_clients: bool,
     pub(crate) clients: u64,
     /// How many clients use this relay as a substitute for the one they chose. `None` if the node did not answer.
     pub(crate) displaced_clients: Option<u64>,
-    /// The node accepts logins, but none of its reports arrive over the mesh, so its clients are unknown.
+    /// The node may have clients that the responding node cannot see.
+    pub(crate) clients_unknown: bool,
     #[serde(skip)]
-    pub(crate) is_isolated: bool,
-    /// A probe or a client has logged in.
-    #[serde(skip)]
-    pub(crate) is_proven: bool,
+    pub(crate) accepting: Accepting,
 }
 
-pub(crate) fn relay(summary: &NodeSummary, findings: &[Finding], stats: Option<&NodeStats>) -> Option<Relay> {
+pub(crate) fn relay(summary: &NodeSummary, stats: Option<&NodeStats>) -> Option<Relay> {
     let node = summary.node.as_ref()?;
     let entry = node.relay.as_ref().filter(|entry| !entry.stun_only)?;
     let host = if entry.host_name.contains(':') { format!("[{}]", entry.host_name) } else { entry.host_name.clone() };
-    let has = |code: Code| causes::has(findings, &node.name, code);
-    let availability = summary.availability();
-    let is_down = availability == Availability::Down;
-    let is_isolated = is_down && has(Code::LinkDown);
+    // Report no clients for a dead node. Its claims on client keys remain for as long as the fleet has no quorum.
+    let clients = if summary.availability() == Availability::Down { 0 } else { summary.claims };
+    let accepting = match summary.accepting() {
+        // The node that answers has not been upgraded from 0.6.0 yet.
+        Accepting::Unspecified if !summary.availability().takes_clients() => Accepting::No,
+        Accepting::Unspecified if summary.verdict() == Verdict::Verified => Accepting::Yes,
+        Accepting::Unspecified => Accepting::Unverified,
+        accepting => accepting,
+    };
     Some(Relay {
         region: node.region.as_ref()?.code.clone(),
         node: node.name.clone(),
         address: if entry.derp_port == u32::from(DERP_PORT_DEFAULT) { host } else { format!("{host}:{}", entry.derp_port) },
-        state: match summary.verdict() {
-            Verdict::Maintenance => "maintenance",
-            _ if is_down && !has(Code::LinkDown) => "unreachable",
-            Verdict::Failing => "failing",
-            _ if has(Code::NodeFull) => "full",
-            Verdict::Verified => "verified",
-            Verdict::Unverified | Verdict::Unspecified => "unverified",
+        state: match summary.state() {
+            NodeState::Down => "unreachable".to_owned(),
+            NodeState::Up if summary.availability() == Availability::Full => "full".to_owned(),
+            _ => summary.verdict().word(),
         },
-        accepts_clients: availability.takes_clients() || is_isolated,
-        // Report no clients for a dead node. Its claims on client keys remain for as long as the fleet has no quorum.
-        clients: if is_down { 0 } else { summary.claims },
+        accepts_clients: accepting >= Accepting::Unverified,
+        clients,
         displaced_clients: stats.map(|stats| stats.displaced_clients),
-        is_isolated,
-        is_proven: match summary.verdict() {
-            _ if is_isolated => true,
-            Verdict::Failing => {
-                summary.claims > 0 || (summary.proofs().any(|proof| proof == Proof::Login) && !has(Code::CertificateUntrusted))
-            }
-            verdict => verdict == Verdict::Verified,
-        },
+        clients_unknown: !summary.heard && clients == 0 && accepting != Accepting::No,
+        accepting,
     })
 }
 
@@ -86,22 +78,22 @@ mod tests {
 
     #[test]
     fn a_node_has_a_state() {
-        use Availability::{CutOff, Down, Full, Throttled};
+        use Accepting::{No, Unspecified, Yes};
+        use Availability::{Down, Full, Throttled};
         use Verdict::{Failing, Maintenance, Verified};
         let node = NodeRecord { region: Some(Region::default()), relay: Some(RelayEndpoint::default()), ..NodeRecord::default() };
-        for (availability, heard, verdict, code, expected) in [
-            (Down, false, Failing, Code::NodeUnreachable, ("unreachable", false)),
-            (Down, false, Failing, Code::LinkDown, ("failing", true)),
-            (Down, false, Maintenance, Code::NodeMaintenance, ("maintenance", false)),
-            (CutOff, false, Failing, Code::NodeUnreachable, ("failing", false)),
-            (Full, true, Verified, Code::NodeFull, ("full", false)),
-            (Throttled, true, Verified, Code::EgressBudgetSpent, ("verified", true)),
+        for (availability, verdict, accepting, expected) in [
+            (Down, Failing, No, ("unreachable", false)),
+            (Down, Failing, Yes, ("failing", true)),
+            (Down, Verdict::Unknown, Accepting::Unknown, ("unknown", false)),
+            (Down, Maintenance, No, ("maintenance", false)),
+            (Full, Verified, No, ("full", false)),
+            (Throttled, Verified, Unspecified, ("verified", true)),
         ] {
-            let (availability, verdict) = (availability.into(), verdict.into());
-            let summary = NodeSummary { node: Some(node.clone()), availability, heard, verdict, ..NodeSummary::default() };
-            let findings = [Finding { code: code.entry().name.to_owned(), ..Finding::default() }];
-            let shown = relay(&summary, &findings, None).map(|relay| (relay.state, relay.accepts_clients));
-            assert_eq!(shown, Some(expected), "{summary:?} with {code:?}");
+            let (availability, verdict, accepting) = (availability.into(), verdict.into(), accepting.into());
+            let summary = NodeSummary { node: Some(node.clone()), availability, verdict, accepting, ..NodeSummary::default() };
+            let shown = relay(&summary, None).map(|relay| (relay.state, relay.accepts_clients));
+            assert_eq!(shown, Some((expected.0.to_owned(), expected.1)), "{summary:?}");
         }
     }
 }

@@ -115,7 +115,7 @@ fn style(state: &str) -> Style {
     Style::new().fg(match state {
         "healthy" => Color::Green,
         "failure" | "failing" | "down" => Color::Red,
-        "warning" => Color::Yellow,
+        "warning" | "unknown" => Color::Yellow,
         "maintenance" => Color::Cyan,
         _ => Color::Reset,
     })

@@ -1,5 +1,7 @@
 //! The text of a snapshot, for the screen and for plain output. All of it is escaped.
 
+use causeway_rpc::health::NodeState;
+use causeway_rpc::v1::Verdict;
 use causeway_rpc::wire::monitor::{Client, Health, Node, TrafficSample};
 
 use super::Snapshot;
@@ -57,7 +59,7 @@ pub(super) fn traffic(snapshot: &Snapshot) -> String {
 /// A header, then the nodes; those that need attention first.
 pub(super) fn nodes(snapshot: &Snapshot, width: usize) -> Vec<Row<'_>> {
     let mut nodes: Vec<&Node> = snapshot.fleet.nodes.iter().collect();
-    nodes.sort_by_key(|node| (node.state == "up", node.verdict == "verified", node.stats.is_some()));
+    nodes.sort_by_key(|node| (node.state() == NodeState::Up, Verdict::of_word(&node.verdict), node.stats.is_some()));
     let mut table = Table::new(["NODE", "STATE", "ROLE", "CLIENTS", "IN", "OUT", "DROPS/S", "LINKS", "UPTIME", "VERSION"]);
     for node in &nodes {
         let measured = node.stats.as_ref().map(|stats| {
@@ -79,7 +81,7 @@ pub(super) fn nodes(snapshot: &Snapshot, width: usize) -> Vec<Row<'_>> {
 
 /// The node's health verdict, or else its state: `down` is more specific than `failing`.
 fn verdict(node: &Node) -> &str {
-    if node.verdict.is_empty() || node.state == "down" { &node.state } else { &node.verdict }
+    if node.verdict.is_empty() || node.state() == NodeState::Down { &node.state } else { &node.verdict }
 }
 
 /// A header, then the busiest clients.

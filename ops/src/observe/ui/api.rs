@@ -25,6 +25,7 @@ use crate::base::values::ClientArg;
 use crate::client::monitor::{FleetClient, complete_key, drop_cause};
 use crate::observe::advice;
 use crate::observe::diagnosis::Diagnosis;
+use crate::observe::usage::{Row, csv};
 
 /// How long live data is shared. A little less than the interval at which a tab polls it.
 const LIVE: Duration = Duration::from_millis(1500);
@@ -74,6 +75,7 @@ pub(super) fn router(client: FleetClient) -> Router {
         .route("/trace", get(trace))
         .route("/events", get(events))
         .route("/usage", get(usage))
+        .route("/usage-csv", get(usage_csv))
         .route("/budgets", get(budgets))
         .with_state(Arc::new(api))
 }
@@ -269,33 +271,46 @@ struct UsageQuery {
     by: String,
     /// The number of days, including today.
     days: u32,
+}
+
+impl UsageQuery {
+    async fn report(&self, api: &Api) -> Result<(Grouping, Arc<Report>), ApiError> {
+        let by = Grouping::from_str_name(&format!("GROUPING_{}", self.by.to_uppercase()))
+            .ok_or_else(|| Failure::Usage("invalid by: expected network, user, machine, node or protocol".to_owned()))?;
+        let (days, last_day) = (at_most("days", self.days, MAX_DAYS)?, day_of(SystemTime::now()));
+        let request = GetUsageRequest {
+            first_day: last_day.saturating_sub(days - 1),
+            last_day,
+            by: by.into(),
+            ..GetUsageRequest::default()
+        };
+        Ok((by, api.usage.get((by, days), async { Ok(Arc::new(api.client.usage(request).await?)) }).await?))
+    }
+}
+
+/// The whole report, as one JSON string.
+async fn usage_csv(State(api): State<Arc<Api>>, Query(query): Query<UsageQuery>) -> Result<Json<Value>, ApiError> {
+    let (by, report) = query.report(&api).await?;
+    Ok(Json(String::from_utf8_lossy(&csv(&report.usage, by).map_err(Failure::from)?).into()))
+}
+
+#[derive(Deserialize)]
+struct PageQuery {
     offset: usize,
     limit: u32,
 }
 
-async fn usage(State(api): State<Arc<Api>>, Query(query): Query<UsageQuery>) -> Result<Json<Value>, ApiError> {
-    let by = Grouping::from_str_name(&format!("GROUPING_{}", query.by.to_uppercase()))
-        .ok_or_else(|| Failure::Usage("invalid by: expected network, user, machine, node or protocol".to_owned()))?;
-    let (days, limit) = (at_most("days", query.days, MAX_DAYS)?, at_most("limit", query.limit, MAX_ROWS)?);
-    let last_day = day_of(SystemTime::now());
-    let request =
-        GetUsageRequest { first_day: last_day.saturating_sub(days - 1), last_day, by: by.into(), ..GetUsageRequest::default() };
-    let report = api.usage.get((by, days), async { Ok(Arc::new(api.client.usage(request).await?)) }).await?;
+async fn usage(
+    State(api): State<Arc<Api>>,
+    Query(query): Query<UsageQuery>,
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Value>, ApiError> {
+    let limit = at_most("limit", page.limit, MAX_ROWS)?;
+    let (by, report) = query.report(&api).await?;
     let sum = |of: fn(&UsageRow) -> u64| report.usage.iter().map(of).fold(0, u64::saturating_add);
-    let rows = report.usage.iter().skip(query.offset).take(limit as usize).map(|row| {
-        json!({
-            "node": row.node,
-            "network": row.network,
-            "protocol": row.protocol,
-            "user": row.user,
-            "machine": row.machine,
-            "id": row.id,
-            "sent_bytes": row.sent_bytes,
-            "received_bytes": row.received_bytes,
-        })
-    });
+    let rows = report.usage.iter().skip(page.offset).take(limit as usize).map(|row| Row::new(row, by));
     Ok(Json(json!({
-        "rows": Value::from_iter(rows),
+        "rows": Vec::from_iter(rows),
         "total": report.usage.len(),
         "sent_bytes": sum(|row| row.sent_bytes),
         "received_bytes": sum(|row| row.received_bytes),

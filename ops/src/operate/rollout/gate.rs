@@ -29,11 +29,11 @@ fn summary_of<'a>(status: &'a v1::ClusterStatus, node: &Next) -> Option<&'a v1::
 }
 
 fn problems(status: &v1::ClusterStatus) -> impl Iterator<Item = &Finding> {
-    status.health.iter().flat_map(|health| &health.findings).filter(|finding| finding.severity != Severity::Warning.name())
+    status.health.iter().flat_map(|health| &health.findings).filter(|finding| finding.severity() != Severity::Warning)
 }
 
 fn is_maintenance(finding: &Finding) -> bool {
-    finding.severity == Severity::Maintenance.name()
+    finding.severity() == Severity::Maintenance
 }
 
 pub(super) fn unhealthy(problems: &[String]) -> String {
@@ -47,7 +47,7 @@ pub(super) fn is_rollback(status: &v1::ClusterStatus, to: &str) -> bool {
 }
 
 fn subject(finding: &Finding) -> Subject {
-    Code::named(&finding.code).map_or(Subject::Node, Code::subject)
+    finding.code().map_or(Subject::Node, Code::subject)
 }
 
 /// How many admission sources fail at `node`.
@@ -82,7 +82,7 @@ impl Unrelated {
             (Subject::Node, _) => false,
             (Subject::MeshLink, _) => upgraded.is_empty(),
             (Subject::Admission, Some(most)) => failing_sources(problems(status), &finding.node) <= most,
-            (Subject::Admission, None) => status.nodes.iter().all(|summary| summary.verdict() != Verdict::Failing),
+            (Subject::Admission, None) => status.nodes.iter().all(|summary| summary.verdict() > Verdict::Failing),
         };
         Self(problems(status).filter(is_unrelated).cloned().collect())
     }
@@ -95,6 +95,10 @@ impl Unrelated {
 
 /// Decides whether `node` may be replaced now. The error completes the sentence "the rollout cannot continue while".
 pub(super) fn turn(status: &v1::ClusterStatus, node: &Next, to: &str, tolerates_faults: bool) -> Result<Turn, String> {
+    if let Some(unknown) = status.nodes.iter().find(|other| other.verdict() == Verdict::Unknown).filter(|_| !node.is_away) {
+        let name = unknown.node.as_ref().map_or("", |record| &record.name);
+        return Err(format!("it is unknown whether {name} works, because {}", unhealthy(&status.problems)));
+    }
     if status.healthy || node.is_away {
         return Ok(Turn::Regular);
     }
@@ -127,7 +131,7 @@ impl Before {
     pub(super) fn new(status: &v1::ClusterStatus, node: &Next) -> Self {
         let proofs = summary_of(status, node).into_iter().flat_map(v1::NodeSummary::proofs).collect();
         // Never accept `node_not_synced` of this node as an existing fault: it must come back and catch up.
-        let must_end = |finding: &Finding| finding.node == node.name && finding.code == Code::NodeNotSynced.entry().name;
+        let must_end = |finding: &Finding| finding.node == node.name && finding.code() == Some(Code::NodeNotSynced);
         Self { proofs, failures: problems(status).filter(|found| !is_maintenance(found) && !must_end(found)).cloned().collect() }
     }
 

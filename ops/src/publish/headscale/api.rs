@@ -44,6 +44,7 @@ struct Node {
     name: String,
     user: Option<User>,
     expiry: Option<String>,
+    ip_addresses: Option<Vec<String>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -124,6 +125,7 @@ fn parse(body: &[u8]) -> Option<Vec<Machine>> {
             name,
             user,
             expires_us: expires_us(node.expiry.as_deref()),
+            addresses: node.ip_addresses.unwrap_or_default(),
         })
     });
     Some(machines.collect())

@@ -67,12 +67,13 @@ impl Traffic {
             }
             traffic.0.push(connect_to_each_region(&Arc::new(map.clone()), &trust).await?);
         }
-        let machines = traffic.machines().zip(MACHINES).map(|(guest, (name, user))| Machine {
+        let machines = traffic.machines().zip(MACHINES).zip(1..).map(|((guest, (name, user)), host)| Machine {
             key: Bytes::copy_from_slice(guest.key.as_bytes()),
             id: name.to_owned(),
             name: name.to_owned(),
             user: user.to_owned(),
             expires_us: Some(0),
+            addresses: vec![format!("100.64.0.{host}")],
         });
         let names = NameList { network: DEFAULT_NETWORK.to_owned(), machines: machines.collect(), ..NameList::default() };
         operator.networks()?.set_names(futures::stream::iter(names.into_chunks().collect::<Vec<_>>())).await?;

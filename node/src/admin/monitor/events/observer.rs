@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use causeway_proto::checks::{Code, Finding};
+use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_rpc::v1;
 use causeway_rpc::wire::monitor::Event;
@@ -45,11 +45,9 @@ pub(in crate::admin::monitor) async fn observe(monitor: &Monitor) {
     let mut guests = Guests::default();
     loop {
         let snapshot = Snapshot::take(status);
-        let ahead = snapshot.nodes().filter(|(record, summary)| summary.heard && NodeId(record.node_id) < snapshot.own);
-        let turn = u32::try_from(ahead.take(TURNS_MAX).count()).unwrap_or_default();
         // A node that has discarded its log for a recovery knows no members for a moment.
         if !snapshot.cluster.fleet_id.is_empty() {
-            observer.look(facts(&snapshot), SETTLE_TIME + TURN * turn, Instant::now());
+            observer.look(facts(&snapshot), SETTLE_TIME + TURN * turn(&snapshot), Instant::now());
         }
         for link in monitor.links.all() {
             map_changes.look(log, link.network.id, &link.network.name, link.changes(), Instant::now());
@@ -57,6 +55,12 @@ pub(in crate::admin::monitor) async fn observe(monitor: &Monitor) {
         guests.look(log, monitor.displaced_clients(), Instant::now());
         status.tick(CHECK_INTERVAL).await;
     }
+}
+
+/// How many nodes come before this one.
+pub(super) fn turn(snapshot: &Snapshot) -> u32 {
+    let ahead = snapshot.nodes().filter(|(record, summary)| summary.heard && NodeId(record.node_id) < snapshot.own);
+    u32::try_from(ahead.take(TURNS_MAX).count()).unwrap_or_default()
 }
 
 pub(super) struct Observer<'a> {
@@ -76,9 +80,13 @@ impl<'a> Observer<'a> {
 
     /// Processes the current facts, and records the changes that have lasted for `delay`.
     pub(super) fn look(&mut self, facts: Facts, delay: Duration, now: Instant) {
-        let gone = self.facts.values().filter(|fact| !facts.contains_key(&fact.subject)).filter_map(ended);
+        let gone = self.facts.values().filter(|fact| !facts.contains_key(&fact.subject)).filter_map(|fact| ended(fact, &facts));
         let changed = facts.values().filter(|fact| self.facts.get(&fact.subject).is_none_or(|old| old.state != fact.state));
         self.pending.extend(gone.chain(changed.cloned()).map(|event| (event.subject.clone(), (now, event))));
+        // A finding's first wording often lacks its cause.
+        for (subject, (_, event)) in &mut self.pending {
+            facts.get(subject).into_iter().for_each(|fact| event.message.clone_from(&fact.message));
+        }
         self.facts = facts;
         for (_, (_, event)) in self.pending.extract_if(.., |_, (since, _)| now >= *since + delay) {
             if is_news(self.log, &event) {
@@ -135,26 +143,32 @@ pub(super) fn raised(finding: &Finding, node: &str) -> Event {
 }
 
 /// The event to record when a fact no longer holds. The loss of the leader needs none, because a health finding reports it.
-fn ended(fact: &Event) -> Option<Event> {
+fn ended(fact: &Event, now: &Facts) -> Option<Event> {
     let Event { node, code, .. } = fact;
+    let has = |kind: &str| {
+        now.values().any(|other| other.node == *node && other.kind == kind && other.severity != Severity::Warning.name())
+    };
     let event = match fact.kind.as_str() {
+        "member" if has("member") => info("member", format!("node `{node}` has replaced the earlier node of that name")),
         "member" => info("member", format!("node `{node}` has left the fleet")),
-        "raised" => info("cleared", resolution(code, node)),
+        "raised" => info("cleared", resolution(code, node, has("member") && !has("raised"))),
         _ => return None,
     };
     Some(Event { code: code.clone(), node: node.clone(), subject: fact.subject.clone(), ..event })
 }
 
-/// The message for a finding that has ended.
-fn resolution(code: &str, node: &str) -> String {
+/// The message for a finding that has ended. `is_back` says that its node is still a member, and has no other failure.
+pub(super) fn resolution(code: &str, node: &str, is_back: bool) -> String {
     match Code::named(code) {
         Some(Code::NoQuorum) => "the fleet has a quorum again".to_owned(),
         Some(Code::NodeMaintenance) => format!("node `{node}` is no longer in maintenance"),
+        Some(Code::NodeUnreachable | Code::LinkDown) if is_back => format!("node `{node}` is reachable again"),
         known => {
             let cause = known.map_or(code, |code| code.entry().cause);
             // Keep only the cause, and cut off its consequences.
             let end = [";", ", so "].iter().filter_map(|mark| cause.find(mark)).min().unwrap_or(cause.len());
-            format!("resolved: {}", &cause[..end])
+            let place = if node.is_empty() { String::new() } else { format!(" at node `{node}`") };
+            format!("no longer the case{place}: {}", &cause[..end])
         }
     }
 }

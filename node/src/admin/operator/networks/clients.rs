@@ -68,11 +68,13 @@ impl NetworksService {
     }
 
     fn named(&self, name: &str) -> Vec<Client> {
-        let mut clients = Vec::new();
+        let (mut clients, address) = (Vec::new(), name.parse::<IpAddr>().ok());
+        let matches =
+            |machine: &Machine| is_same(name, &machine.name) || address.is_some_and(|ip| machine.addresses.contains(&ip));
         for network in self.registry.networks().all() {
             let mut seen = HashSet::new();
             for roster in network.rosters() {
-                for (key, machine) in roster.iter().filter(|(key, machine)| is_same(name, &machine.name) && seen.insert(**key)) {
+                for (key, machine) in roster.iter().filter(|(key, machine)| matches(machine) && seen.insert(**key)) {
                     let connected = self.registry.with_active(key, |connection| connection.network == network.id) == Some(true);
                     clients.push(Client { connected, ..self.describe(key, &network, machine) });
                 }
@@ -126,6 +128,7 @@ impl NetworksService {
 
     fn describe(&self, key: &NodePublic, network: &Network, machine @ Machine { id, name, user, .. }: &Machine) -> Client {
         let expiry = self.expiry(key, network, machine);
+        let unlisted = network.link_report().is_some_and(|report| !report.machines.contains_key(key));
         let key = key.as_bytes().to_vec().into();
         Client {
             machine: Some(networks::Machine {
@@ -133,9 +136,10 @@ impl NetworksService {
                 id: id.to_string(),
                 name: name.to_string(),
                 user: user.to_string(),
-                expires_us: None,
+                ..Default::default()
             }),
             expired_in: expiry.map(|expiry| expiry.passed_in(wall_clock_us()).unwrap_or_default().to_owned()),
+            unlisted,
             network: network.name(),
             peers: network.peers(),
             node: self.name.clone(),

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use causeway_control::identity::Role;
 use causeway_control::{MeshTls, Status as ControlStatus};
-use rustls::ServerConfig;
-use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{Acceptor, NoServerSessionStorage};
+use rustls::{ServerConfig, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 
 use super::access::{Access, verifier};
 use super::caller::Caller;
@@ -26,6 +27,9 @@ use crate::server::listener::refusal::RefusalReason;
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
+
+/// How long a refused caller gets to read the alert.
+const LINGER: Duration = Duration::from_millis(500);
 
 /// Handles the connections of the operator TCP listener.
 #[derive(Clone, Debug)]
@@ -63,8 +67,19 @@ impl OperatorPort {
     }
 
     async fn accept(&self, socket: TcpStream, remote: SocketAddr) -> Result<Connection, RefusalReason> {
-        let config = self.tls_config().inspect_err(|reason| self.log_refusal(remote, &reason.label()))?;
-        let handshake = TlsAcceptor::from(Arc::new(config)).accept(socket);
+        let verifier = verifier(&self.status.operator_cas()).inspect_err(|reason| self.log_refusal(remote, &reason.label()))?;
+        let handshake = async {
+            let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+            let ecdsa_only = !start.client_hello().signature_schemes().contains(&SignatureScheme::ED25519);
+            let config = Arc::new(self.tls_config(verifier, ecdsa_only).map_err(io::Error::other)?);
+            let (error, mut socket) = match start.into_stream(config).into_fallible().await {
+                Ok(stream) => return Ok(stream),
+                Err(failed) => failed,
+            };
+            // Closing with the caller's first request unread would reset the connection, and hide the alert that says why.
+            drop(tokio::time::timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await);
+            Err(error)
+        };
         let handshake = tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await.map_err(|_| RefusalReason::TlsTimeout)?;
         let stream = handshake.map_err(|error| {
             // Log only TLS errors. Other errors come from connections that only check whether the port is open.
@@ -101,13 +116,11 @@ impl OperatorPort {
 
     /// Builds the TLS 1.3 configuration for one connection, because the node's certificate and the operator CAs may have changed
     /// since the last one.
-    fn tls_config(&self) -> Result<ServerConfig, RefusalReason> {
-        let verifier = verifier(&self.status.operator_cas())?;
-        let (certificate, key) = self.tls.server_certificate();
+    fn tls_config(&self, verifier: Arc<dyn ClientCertVerifier>, ecdsa_only: bool) -> Result<ServerConfig, rustls::Error> {
+        let (chain, key) = self.tls.server_certificate(ecdsa_only);
         let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(vec![certificate], key))
-            .map_err(|_| RefusalReason::OwnCertificate)?;
+            .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, key))?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});

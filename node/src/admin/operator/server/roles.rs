@@ -41,7 +41,8 @@ pub(super) fn role_needed(method: &str) -> Option<Role> {
             | "SetDerpMapSettings"
             | "ReloadConfiguration"
             | "KickTarget"
-            | "ChangeTx3Certificates",
+            | "ChangeTx3Certificates"
+            | "ChangeWebhook",
         ) => Some(Role::Operator),
         ("causeway.policy.Policy", "GetPolicy") | ("causeway.backup.Backup", "Export") => Some(Role::Viewer),
         ("causeway.policy.Policy", "ExportRules" | "PlanPolicy" | "ApplyPolicy") => Some(Role::Operator),

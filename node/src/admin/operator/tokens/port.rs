@@ -283,9 +283,9 @@ fn check_clock(theirs_us: u64) -> Result<(), Status> {
 
 async fn dial_back(host: &str, port: u32) -> Result<(), Status> {
     let port = u16::try_from(port).map_err(|_| Status::invalid_argument("field ports: expected TCP ports"))?;
-    let unresolved = |_| Status::failed_precondition(format!("the fleet finds no address for {host}: check its DNS record"));
-    let addresses: Vec<SocketAddr> = tokio::net::lookup_host((host, port)).await.map_err(unresolved)?.collect();
-    let dialled = timeout(DIAL_TIMEOUT, causeway_dial::connect(&addresses[..])).await;
+    let unresolved = |error| Status::failed_precondition(format!("the fleet finds no address for {host}: {error}"));
+    let addresses = causeway_dial::resolve(host, port).await.map_err(unresolved)?;
+    let dialled = timeout(DIAL_TIMEOUT, causeway_dial::connect_any(addresses)).await;
     dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(drop).map_err(|error| {
         Status::failed_precondition(format!(
             "the fleet cannot reach this machine at {host}, port {port}/tcp ({error}): check its firewalls and any proxy, or give \

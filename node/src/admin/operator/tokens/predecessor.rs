@@ -10,7 +10,6 @@ use causeway_proto::text::one_line;
 use causeway_rpc::v1::{NodeRecord, Region};
 use causeway_rpc::wire::tokens::{Join, Use};
 use futures::StreamExt;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -58,8 +57,8 @@ impl Location {
 }
 
 async fn resolve(host: &str) -> Vec<IpAddr> {
-    match timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await {
-        Ok(Ok(found)) => found.map(|address| address.ip().to_canonical()).collect(),
+    match timeout(LOOKUP_TIMEOUT, causeway_dial::resolve(host, 0)).await {
+        Ok(Ok(found)) => found.iter().map(|address| address.ip().to_canonical()).collect(),
         _ => Vec::new(),
     }
 }

@@ -100,6 +100,7 @@ impl World {
             is_failing: false,
             admits_new: true,
             offers,
+            unknown: Vec::new(),
             networks: vec![network],
         }
     }

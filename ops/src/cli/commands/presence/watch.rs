@@ -32,10 +32,17 @@ struct Change {
     clock_us: u64,
     space: &'static str,
     name: String,
+    /// With the change `unseen`: the nodes whose clients the watch does not cover from now on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unseen: Option<Vec<String>>,
 }
 
 impl Change {
     fn text(&self) -> String {
+        if let Some(unseen) = &self.unseen {
+            let nodes = if unseen.is_empty() { "none".to_owned() } else { unseen.join(", ") };
+            return format!("{}  {:<10} {nodes}", timestamp(self.at_us), self.change);
+        }
         let home = if self.home { " home" } else { "" };
         let name = if self.name.is_empty() { String::new() } else { format!("  {}", self.name) };
         format!("{}  {:<10} {} {}{home}{name}", timestamp(self.at_us), self.change, self.key, self.node)
@@ -92,7 +99,9 @@ pub(super) async fn run(
             }
             is_synced |= what == "synced";
             let rank = change.rank.unwrap_or_default();
+            let is_unseen = change.what() == PresenceChangeKind::Unseen;
             let change = Change {
+                unseen: is_unseen.then(|| change.unseen.into_iter().map(|node| node.name).collect()),
                 at_us: change.at_us,
                 change: what,
                 key: if change.key.is_empty() { String::new() } else { text_of(space, &change.key) },
