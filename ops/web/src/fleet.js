@@ -30,6 +30,16 @@ export function toneOf(state) {
 }
 
 /**
+ * The last report, when no node renews it. Its figures remain.
+ * @param {Fleet} fleet
+ * @returns {Fleet}
+ */
+export function withoutVerdicts(fleet) {
+  const health = { ...fleet.health, state: "unknown", findings: [], map_links: [] };
+  return { ...fleet, health, notes: [], nodes: fleet.nodes.map((node) => ({ ...node, state: "unknown", verdict: "unknown" })) };
+}
+
+/**
  * "down" says more than "failing".
  * @param {Node} node
  */
@@ -68,6 +78,8 @@ export function regionsOf(fleet) {
     let tone = up === nodes.length ? "ok" : "maintenance";
     if (nodes.some((node) => toneOf(node.state) === "failure")) {
       tone = up > 0 ? "warning" : "failure";
+    } else if (nodes.some((node) => node.state === "unknown")) {
+      tone = "info";
     }
     return { region, nodes, up, tone };
   });

@@ -1,7 +1,9 @@
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { getToken } from "./token.js";
 
-export const POLL_MS = 2000;
+const POLL_MS = 2000;
+/** Allows for a request that waits for a node which does not answer. */
+const STALE_MS = 4 * POLL_MS;
 /** Longer than the server needs to fail over to another node. */
 const TIMEOUT_MS = 60_000;
 
@@ -16,21 +18,21 @@ const TIMEOUT_MS = 60_000;
  */
 
 /**
- * Requests `api/ENDPOINT` repeatedly while the tab is visible, one request at a time.
+ * Requests `api/ENDPOINT` repeatedly, one request at a time. It pauses in a hidden tab, unless `inBackground` is set.
  * @template T
  * @param {string} endpoint
  * @param {Record<string, string | number | boolean>} params
  * @returns {Poll<T>}
  */
-export function usePoll(endpoint, params = {}, interval = POLL_MS) {
-  const url = `api/${endpoint}?${new URLSearchParams(Object.entries(params).map(([name, value]) => [name, `${value}`]))}`;
+export function usePoll(endpoint, params = {}, { interval = POLL_MS, inBackground = false } = {}) {
+  const url = apiUrl(endpoint, params);
   const [poll, setPoll] = useState(/** @type {Poll<T>} */ ({ at: 0 }));
   // A plain effect would start the first request only after the empty page is painted.
   useLayoutEffect(() => {
     const stop = new AbortController();
     let timer = 0;
     const update = async () => {
-      if (document.hidden) {
+      if (document.hidden && !inBackground) {
         document.addEventListener("visibilitychange", update, { once: true, signal: stop.signal });
         return;
       }
@@ -46,15 +48,44 @@ export function usePoll(endpoint, params = {}, interval = POLL_MS) {
       stop.abort();
       clearTimeout(timer);
     };
-  }, [url, interval]);
+  }, [url, interval, inBackground]);
   return poll;
 }
 
 /**
- * @param {string} url
- * @param {AbortSignal} stop
+ * For a verdict, which must not outlive its source.
+ * @template T
+ * @param {Poll<T>} poll
+ * @returns {Poll<T>}
  */
-async function request(url, stop) {
+export function withoutOldData(poll) {
+  return poll.error ? { ...poll, data: undefined } : poll;
+}
+
+/**
+ * Whether the poll has data that is no longer renewed.
+ * @param {Poll<unknown>} poll
+ */
+export function useIsStale({ data, at, error }) {
+  const [overdue, setOverdue] = useState(0);
+  useEffect(() => {
+    // The browser delays the polls of a hidden tab.
+    const timer = setTimeout(() => document.hidden || setOverdue(at), STALE_MS);
+    return () => clearTimeout(timer);
+  }, [at]);
+  return Boolean(data && (error || overdue === at));
+}
+
+/**
+ * @param {string} endpoint
+ * @param {Record<string, string | number | boolean>} params
+ */
+export function apiUrl(endpoint, params) {
+  return `api/${endpoint}?${new URLSearchParams(Object.entries(params).map(([name, value]) => [name, `${value}`]))}`;
+}
+
+/** @param {string} url */
+export async function request(url, stop = new AbortController().signal) {
   try {
     const signal = AbortSignal.any([stop, AbortSignal.timeout(TIMEOUT_MS)]);
     const response = await fetch(url, { headers: { Authorization: `Bearer ${getToken()}` }, signal });
@@ -106,4 +137,14 @@ export function useSize() {
     return () => observer.disconnect();
   }, []);
   return { ref, ...size };
+}
+
+/** Keeps the keyboard's focus when a render moves the focused element, which makes the browser drop it. */
+export function useKeptFocus() {
+  const focused = document.activeElement;
+  useLayoutEffect(() => {
+    if (focused instanceof HTMLElement && document.activeElement === document.body) {
+      focused.focus({ preventScroll: true });
+    }
+  });
 }

@@ -1,9 +1,11 @@
 import { html, render } from "htm/preact";
-import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
+import { useEffect, useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
 import { Empty, Loaded } from "./components/basics.js";
 import { Header } from "./components/header.js";
-import { usePoll, useWindowState } from "./hooks.js";
+import { withoutVerdicts } from "./fleet.js";
+import { useIsStale, usePoll, useWindowState } from "./hooks.js";
 import { currentRoute } from "./route.js";
+import { restoreScroll } from "./scroll.js";
 import { currentTheme } from "./theme.js";
 import { getToken } from "./token.js";
 import { ClientDetail } from "./views/client.js";
@@ -42,12 +44,15 @@ function Console() {
   const { title = "Not found", tab, component = NotFound, subject = [] } = VIEWS.get(view) ?? {};
   const page = [view, ...subject.map((name) => params.get(name))].join("\n");
   /** @type {import("./hooks.js").Poll<Fleet>} */
-  const poll = usePoll("fleet", { history: view === "" });
+  const poll = usePoll("fleet", { history: view === "" }, { inBackground: true });
 
-  const failing = poll.data?.health.state === "failing";
+  const stale = useIsStale(poll);
+  const fleet = poll.data && stale ? withoutVerdicts(poll.data) : poll.data;
+
+  const alarm = poll.error || stale ? "Unknown · " : fleet?.health.state === "failing" ? "Failing · " : "";
   useEffect(() => {
-    document.title = `${failing ? "Failing · " : ""}${title} · Causeway`;
-  }, [title, failing]);
+    document.title = `${alarm}${title} · Causeway`;
+  }, [title, alarm]);
 
   // As after loading a page, but the keyboard continues in the content.
   const main = useRef(/** @type {HTMLElement | null} */ (null));
@@ -56,19 +61,19 @@ function Console() {
     if (shown.current !== page) {
       shown.current = page;
       main.current?.focus({ preventScroll: true });
-      scrollTo(0, 0);
     }
   }, [page]);
+  useLayoutEffect(restoreScroll, [page]);
 
   if (poll.error?.status === 401) {
     return html`<${Locked} rejected />`;
   }
   return html`
-    <${Header} tab=${tab} poll=${poll} />
+    <${Header} tab=${tab} poll=${poll} stale=${stale} />
     <main ref=${main} tabindex="-1">
       ${
-        poll.data
-          ? html`<${Boundary} key=${page}><${component} fleet=${poll.data} params=${params} /><//>`
+        fleet
+          ? html`<${Boundary} key=${page}><${component} fleet=${fleet} params=${params} /><//>`
           : html`<${Loaded} poll=${poll} />`
       }
     </main>

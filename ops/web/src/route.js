@@ -1,5 +1,7 @@
 // All state worth a link is in the URL's fragment: #/VIEW?NAME=VALUE.
 
+import { saveScroll } from "./scroll.js";
+
 /** @typedef {Record<string, string | number | null | undefined>} Params */
 
 /** @param {Params} params empty ones are left out */
@@ -16,6 +18,21 @@ export function href(view, params = {}) {
   return `#/${view}${query(params)}`;
 }
 
+/** @type {Map<string, string>} */
+const visited = new Map();
+addEventListener("hashchange", ({ oldURL }) => {
+  const { hash } = new URL(oldURL);
+  visited.set(hash.split("?")[0], hash);
+});
+
+/**
+ * Leads back to `view` as it was left, with its search and page.
+ * @param {string} view
+ */
+export function hrefAsLeft(view) {
+  return visited.get(href(view)) ?? href(view);
+}
+
 export function currentRoute() {
   const [, view, params] = /^#?\/?([^?]*)(.*)$/.exec(location.hash) ?? [];
   return { view, params: new URLSearchParams(params) };
@@ -28,6 +45,7 @@ export function currentRoute() {
 export function setParams(changes) {
   const { view, params } = currentRoute();
   location.replace(href(view, { ...Object.fromEntries(params), ...changes }));
+  saveScroll();
 }
 
 /**

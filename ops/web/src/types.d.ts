@@ -7,6 +7,7 @@ export interface Fleet {
   history: Traffic[];
   /** Distinct keys. */
   clients: number | null;
+  notes: Record<"code" | "message", string>[];
   /** In the words of the commands: see ops/src/observe/advice.rs. */
   advice: Record<"restrict_admission" | "no_link" | "silent_relay" | "order_unknown", string>;
 }
@@ -156,7 +157,8 @@ export interface Usage {
   unanswered: Unanswered[];
 }
 
-export interface UsageRow extends Record<"node" | "network" | "protocol" | "user" | "machine" | "id", string> {
+/** It has only the fields of its grouping. */
+export interface UsageRow extends Partial<Record<"node" | "network" | "protocol" | "user" | "machine" | "id", string>> {
   sent_bytes: number;
   received_bytes: number;
 }

@@ -2,6 +2,7 @@
 // later ones take the fleet apart.
 
 import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
 import { after, test } from "node:test";
 import {
   assertAccessible,
@@ -57,6 +58,7 @@ step("the console asks for its token, and takes it out of the URL", async () => 
   await page.getByLabel("URL or token").fill("0123");
   await page.keyboard.press("Enter");
   await see(page.locator("main"), /token is not valid/);
+  await page.getByLabel("URL or token").and(focused).waitFor();
   expectStatus(401);
 
   await page.goto(`${origin}/${tokenFragment}`);
@@ -123,6 +125,8 @@ step("clients are ranked, paged and searched, and their names stay text", async 
   for (const [search, found] of [
     ["<SCR", /^<script>$/],
     ["nobody", /^$/],
+    [LAPTOP_KEY.slice(30, 42), /^laptop$/],
+    ["nobody", /^$/],
     [`${LAPTOP_KEY.slice(8, 18)}…`, /^laptop$/],
   ]) {
     await page.getByRole("searchbox").fill(search);
@@ -130,6 +134,47 @@ step("clients are ranked, paged and searched, and their names stay text", async 
   }
   await assertAccessible();
   assert.equal(await page.locator("main script, main small b").count(), 0);
+});
+
+step("the search follows the history, and survives a visit to a client", async () => {
+  const [search, typed] = [page.getByRole("searchbox"), await page.getByRole("searchbox").inputValue()];
+  await page.evaluate(() => location.assign("#/clients?search=nobody"));
+  await eventually(async () => assert.equal(await search.inputValue(), "nobody"));
+  await search.focus();
+  await page.goBack();
+  await eventually(async () => assert.equal(await search.inputValue(), typed));
+  await link("laptop").click();
+  await link("‹ Clients").click();
+  await eventually(async () => assert.equal(await search.inputValue(), typed));
+});
+
+step("the focus stays on a row that moves, and Back and a reload keep the scroll position", async () => {
+  let reversed = false;
+  await page.route("**/api/clients?*", async (route) => {
+    const json = await (await route.fetch()).json();
+    json.clients.sort((a, b) => (reversed ? -1 : 1) * a.name.localeCompare(b.name) || a.key.localeCompare(b.key));
+    await route.fulfill({ json });
+  });
+  await open("clients", /Clients/);
+  const names = card("Top talkers").locator("tbody td:first-child .name");
+  await see(names, / laptop$/);
+  await link("laptop").focus();
+  reversed = true;
+  await see(names, /^laptop /);
+  await see(focused, /^laptop$/);
+  await page.unrouteAll({ behavior: "wait" });
+
+  const isAt = (position) => eventually(async () => assert.equal(await page.evaluate("scrollY"), position));
+  await page.keyboard.press("Shift");
+  await page.evaluate(() => scrollTo(0, 400));
+  await page.waitForFunction(() => history.state?.scrollY === 400);
+  await page.evaluate(() => location.assign("#/nodes"));
+  await see(page.locator("h1"), /Nodes/);
+  await isAt(0);
+  await page.goBack();
+  await isAt(400);
+  await page.reload();
+  await isAt(400);
 });
 
 step("a client has its RTT, queue delay and drops, also after a reload", async () => {
@@ -150,6 +195,12 @@ step("the path between two clients is drawn hop by hop", async () => {
     await page.getByLabel("To", { exact: true }).fill(to);
     await button("Trace").click();
   };
+  assert.equal(await page.getByLabel("From", { exact: true }).inputValue(), "laptop");
+  await page.getByLabel("To", { exact: true }).fill("<script>");
+  await button("Reverse").click();
+  await see(card("Route"), /Delivered <script> .* laptop/);
+  await page.goBack();
+  await eventually(async () => assert.equal(await page.getByLabel("From", { exact: true }).inputValue(), "laptop"));
   await trace("<script>");
   await see(card("Route"), /Delivered laptop .* b-1 .* Forward .* RTT c-1 .* Deliver .* <script>/);
   await assertAccessible();
@@ -185,7 +236,7 @@ step("a single self-signed node shows its DERP map and that it is open, and no v
   await open("", /Healthy/);
   await see(page.locator("main"), /^(?!.*Voters).* Uptime .* Anyone can relay through a-1\./);
   await see(card("Map delivery").locator("tbody"), /acme Headscale 192\.0\.2\.1 Dead Behind No working relay No/);
-  await see(page.locator("main"), /network acme have no working relay .* lab is not assured, because it has one relay/);
+  await see(page.locator("main"), /^(?!.*is not assured).* network acme have no working relay /);
   await see(card("DERP map").locator("tbody"), /^a-1\.causeway\.test 127\.\S+ \S+ 901 \d+ \d+ /);
   await open("node?name=a-1", /a-1/);
   await see(card("Details"), /Certificate Does not expire Maintenance/);
@@ -201,7 +252,9 @@ step("the advice is that of the commands", async () => {
   await page.route("**/api/fleet?*", async (route) => {
     const json = await (await route.fetch()).json();
     json.nodes[0].stats.open = true;
+    json.notes = [{ code: "machines_refused", message: "3 machines are refused" }];
     json.health.map_links = [
+      { network: "acme", server: "headscale", state: "alive", served: "current", no_failover_because: "it is not managed" },
       { network: "lab", server: "tailscale", state: "alive", served: "current", failover: true, silent: ["b-1"] },
     ];
     await route.fulfill({ json });
@@ -209,6 +262,14 @@ step("the advice is that of the commands", async () => {
   await open("", /Healthy/);
   await see(page.locator("main"), /Anyone can relay through .*\. causeway policy apply restricts that\./);
   await see(card("Map delivery"), /no answer from b-1\. If a silent relay is running.* causeway link --no-failover/);
+  await see(
+    page.locator("main"),
+    /1 note about clients .* 3 machines are refused .* acme is not assured, because it is not managed/,
+  );
+
+  await page.setViewportSize({ width: 390, height: 720 });
+  await eventually(async () => assert((await row("Regions", "").first().boundingBox()).y < 620, "no region on the first screen"));
+  await page.setViewportSize({ width: 1280, height: 800 });
   await page.unrouteAll({ behavior: "wait" });
 });
 
@@ -216,6 +277,14 @@ step("usage and budgets are listed", async () => {
   await open("usage", /Usage/);
   await see(row("Relayed payload", "<script>"), /derp \d+ % 0 B [1-9][\d.]* [kM]B/);
   await see(row("Egress budgets", "b-1"), /OK 0 % of 100 GB [1-9][\d.]* [kM]B/);
+  const [download] = await Promise.all([page.waitForEvent("download"), button("Download CSV").click()]);
+  const columns = (csv) =>
+    csv
+      .replaceAll(/,\d+,\d+$/gm, "")
+      .split("\n")
+      .sort();
+  const printed = await causeway("--socket", SOCKET, "usage", "--by", "machine", "--csv");
+  assert.deepEqual(columns(await readFile(await download.path(), "utf8")), columns(printed));
   await button("Network").click();
   await see(card("Relayed payload").locator("tbody"), /^acme 100 %/);
   await assertAccessible();
@@ -284,6 +353,8 @@ step("the console carries on when its own node is killed", async () => {
   await open("nodes", /Nodes/);
   await see(row("All nodes", "a-1"), /Down/);
   await see(page.locator(".matrix tbody tr").nth(1), /^b-1 ×/);
+  await open("node?name=a-1", /a-1/);
+  await see(page.locator("main"), /^(?!.*yet).*Down/);
   await open("clients", /Clients/);
   await see(card("Top talkers"), /no answer from a-1.* laptop/);
   await open("events?show=health", /Events/);
@@ -325,15 +396,23 @@ step("every view fits a phone", async () => {
   }
 });
 
-step("without any node, the last data stays and shows its age", async () => {
-  await open("nodes", /Nodes/);
+step("without any node, every verdict is unknown, and the last data shows its age", async () => {
+  await open("path?from=laptop&to=%3Cscript%3E", /Path/);
+  await see(card("Route"), /Delivered/);
   await Promise.all(["b-1", "c-1"].map((node) => causeway("dev", "kill", node, "--dir", FLEET_DIR)));
   await see(page.getByRole("banner"), /\d+ s old via [bc]-1 This data is stale\. No known node/);
-  await see(row("All nodes", "a-1"), /Down/);
+  await see(card("Route"), /^Route Nothing to show/);
+  assert.equal(await page.title(), "Unknown · Path · Causeway");
+  await open("nodes", /Nodes/);
+  await see(row("All nodes", "b-1"), /Unknown/);
+  await open("", /Unknown/);
+  await see(page.locator("main"), /^Unknown .* causeway doctor from outside\.$/);
+  await assertAccessible();
 
   await causeway("dev", "start", "a-1", "--dir", FLEET_DIR);
   await see(freshness, /Live via a-1/);
   await open("", /Failing/);
   await see(tile("Voters that may fail"), /No quorum settings cannot be changed$/);
+  expectStatus(404);
   expectStatus(502);
 });

@@ -38,7 +38,7 @@ async fn check_guards(url: &str) -> anyhow::Result<()> {
     ensure!(expect(address, "GET /api/fleet", &[host, bearer], 200).await?.contains(r#""view_of":"a-1""#));
     ensure!(!expect(address, "GET /", &[host], 200).await?.contains(token));
 
-    for endpoint in ["fleet", "clients", "refusals", "diagnosis", "derpmap", "trace", "events", "usage", "budgets"] {
+    for endpoint in ["fleet", "clients", "refusals", "diagnosis", "derpmap", "trace", "events", "usage", "usage-csv", "budgets"] {
         expect(address, &format!("GET /api/{endpoint}?token={token}"), &[host], 401).await?;
     }
     for wrong in ["", &token[1..], &format!("{token}0"), &"0".repeat(token.len())] {
@@ -80,6 +80,14 @@ async fn start_console(cluster: &Cluster) -> anyhow::Result<(Child, String)> {
     let mut ui = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let url = BufReader::new(ui.stdout.take().context("no output")?).lines().next_line().await?.context("no URL")?;
     Ok((ui, url))
+}
+
+/// Waits until the text of the overview at `url` matches `pattern` in Chromium.
+pub(crate) async fn shows(url: &str, pattern: &str) -> anyhow::Result<()> {
+    let Some(browser) = fixture("console") else { return Ok(()) };
+    let status = Command::new(browser).args(["overview.js", pattern]).env("CONSOLE_URL", url).kill_on_drop(true).status().await?;
+    ensure!(status.success(), "the console does not show {pattern}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

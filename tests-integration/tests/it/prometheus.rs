@@ -155,7 +155,20 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
 
     cluster.kill("b-1").await?;
     prometheus.wait_alerts("pending", &["CausewayNodeDown b-1"]).await?;
-    cluster.finish(&["a-1"], &Expected::default().line("monthly egress budget")).await
+    cluster.finish(&["a-1"], &Expected::default().line("monthly egress budget")).await?;
+
+    // Grafana would show the last value of a range, and colour it by the default threshold of 80.
+    for panel in dashboard["panels"].as_array().into_iter().flatten().filter(|panel| panel["type"] == "stat") {
+        let (target, defaults) = (&panel["targets"][0], &panel["fieldConfig"]["defaults"]);
+        ensure!(target["instant"] == true && defaults["noValue"] == "unknown" && defaults["thresholds"].is_object(), "{panel}");
+        let expected = Vec::from_iter((panel["title"] == "Nodes up").then_some("0"));
+        wait_for(&format!("{} to show a dead fleet", panel["title"]), DEADLINE, async || {
+            let samples = prometheus.query(target["expr"].as_str().unwrap_or_default()).await?.context("no answer")?;
+            Ok(samples.iter().map(|sample| &sample["value"][1]).eq(&expected).then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

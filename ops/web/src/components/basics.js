@@ -2,7 +2,7 @@
 
 import { html } from "htm/preact";
 import { duration, shortKey } from "../format.js";
-import { href } from "../route.js";
+import { href, hrefAsLeft } from "../route.js";
 import { Icon } from "./icon.js";
 
 /** @import { Content, Tone, Unanswered } from "../types.d.ts" */
@@ -11,7 +11,7 @@ import { Icon } from "./icon.js";
 export function Heading({ title, parent, detail, children }) {
   return html`<div class="heading">
     <div>
-      ${parent && html`<a class="back" href=${href(parent[0])}>‹ ${parent[1]}</a>`}
+      ${parent && html`<a class="back" href=${hrefAsLeft(parent[0])}>‹ ${parent[1]}</a>`}
       <h1>${title}</h1>
       ${detail && html`<p>${detail}</p>`}
     </div>

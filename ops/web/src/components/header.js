@@ -1,15 +1,12 @@
 import { html } from "htm/preact";
 import { capitalise, duration } from "../format.js";
-import { POLL_MS, useNow } from "../hooks.js";
+import { useNow } from "../hooks.js";
 import { href } from "../route.js";
 import { currentTheme, nextTheme } from "../theme.js";
 import { Notice, Prose } from "./basics.js";
 import { Icon } from "./icon.js";
 
 /** @typedef {import("../hooks.js").Poll<import("../types.d.ts").Fleet>} FleetPoll */
-
-/** Allows for a request that waits for a node which does not answer. */
-const STALE_MS = 4 * POLL_MS;
 
 const TABS = [
   ["", "Overview", "globe"],
@@ -19,10 +16,9 @@ const TABS = [
   ["events", "Events", "clock"],
 ];
 
-/** @param {{ tab: string | undefined, poll: FleetPoll }} props */
-export function Header({ tab, poll: { data, at, error } }) {
+/** @param {{ tab: string | undefined, poll: FleetPoll, stale: boolean }} props */
+export function Header({ tab, poll: { data, at, error }, stale }) {
   const age = useNow() - at;
-  const stale = data && (error || age > STALE_MS);
   const theme = `${capitalise(currentTheme())} theme`;
   return html`<header class="top ${stale ? "stale" : ""}">
     <button class="skip" type="button" onClick=${() => document.querySelector("main")?.focus()}>Skip to content</button>

@@ -38,10 +38,10 @@ const COLUMNS = [
  * Whether each network's clients get the fleet's map.
  * @param {{ fleet: Fleet }} props
  */
-export function MapLinks({ fleet: { health, advice } }) {
+export function MapLinks({ fleet: { health, nodes, advice } }) {
   const links = health.map_links;
   const unanswered = links.filter((link) => link.state === "alive" && link.silent?.length > 0);
-  const exposed = links.filter((link) => link.no_failover_because && !link.no_working_entry);
+  const exposed = links.filter((link) => nodes.length > 1 && link.no_failover_because && !link.no_working_entry);
   return html`<${Card} title="Map delivery">
     <${Table} label="Linked networks" limited columns=${COLUMNS} rows=${links} />
     ${unanswered.map(({ network, silent }) =>

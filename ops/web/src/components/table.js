@@ -1,5 +1,6 @@
 import { html } from "htm/preact";
 import { count } from "../format.js";
+import { useKeptFocus } from "../hooks.js";
 import { setParams } from "../route.js";
 
 /**
@@ -16,6 +17,7 @@ export const PAGE_SIZE = 25;
  *   `limited` table scrolls, and leaves room for what follows it
  */
 export function Table({ label, columns, rows, rowKey, limited }) {
+  useKeptFocus();
   return html`<div class="scroll ${limited ? "limited" : ""}" role="group" aria-label=${label} tabindex="0">
     <table class="rows">
       <thead><tr>${columns.map(([title, , style]) => html`<th scope="col" class=${style}>${title}</th>`)}</tr></thead>

@@ -4,7 +4,7 @@ import { Card, Empty, Facts, Heading, Loaded, NodeLink, Prose, Tile } from "../c
 import { Chart } from "../components/chart.js";
 import { Table } from "../components/table.js";
 import { bytes, capitalise, count, latency, NONE, rate, rtt, shortKey, since } from "../format.js";
-import { usePoll } from "../hooks.js";
+import { usePoll, withoutOldData } from "../hooks.js";
 import { href } from "../route.js";
 import { connectionKey, owner } from "./clients.js";
 import { Refusals } from "./refusals.js";
@@ -32,16 +32,16 @@ const SERIES = {
 export function ClientDetail({ fleet, params }) {
   const typed = params.get("key") || "none";
   /** @type {import("../hooks.js").Poll<Diagnosis>} */
-  const diagnosis = usePoll("diagnosis", { client: typed }, DIAGNOSIS_MS);
+  const diagnosis = usePoll("diagnosis", { client: typed }, { interval: DIAGNOSIS_MS });
   const key = diagnosis.data?.key ?? typed;
   /** @type {import("../hooks.js").Poll<ClientPage>} */
   const poll = usePoll("clients", { search: key, exact: true, limit: MAX_CONNECTIONS });
   const first = poll.data?.clients[0] ?? diagnosis.data;
   return html`
     <${Heading} title=${first?.name || shortKey(key)} parent=${["clients", "Clients"]} detail=${first && owner(first)}>
-      <a class="button" href=${href("path", { from: key })}>Trace a path from here</a>
+      <a class="button" href=${href("path", { from: first?.name || key })}>Trace a path from here</a>
     <//>
-    <${Card} title="Diagnosis"><${Loaded} poll=${diagnosis}>${answers}<//><//>
+    <${Card} title="Diagnosis"><${Loaded} poll=${withoutOldData(diagnosis)}>${answers}<//><//>
     <${Refusals} search=${key} exact nowUs=${fleet.at_us} />
     <${Loaded} poll=${poll}>
       ${(/** @type {ClientPage} */ { clients, drop_causes }) =>

@@ -33,7 +33,7 @@ export function Clients({ fleet, params }) {
             clients.length > 0
               ? html`<${ClientTable} clients=${clients} />`
               : html`<${Empty} icon="laptop" title=${search ? "No connected client matches" : "No clients to show"}>
-                ${search ? "Search for part of a name or user, or the start of a key." : "Connected clients appear here."}
+                ${search ? "Search for part of a name, user or key, or for a tailnet address." : "Connected clients appear here."}
                 ${search && html`${" "}<a href=${href("client", { key: search })}>Why is “${search}” not connected?</a>`}
               <//>`
           }
@@ -51,14 +51,17 @@ function Search({ value }) {
   const timer = useRef(0);
   // The field follows the URL, except while it is being typed in.
   useEffect(() => {
-    if (input.current && input.current !== document.activeElement) {
+    if (input.current && !timer.current && input.current.value.trim() !== value) {
       input.current.value = value;
     }
   }, [value]);
   useEffect(() => () => clearTimeout(timer.current), []);
   const onInput = () => {
     clearTimeout(timer.current);
-    timer.current = setTimeout(() => setParams({ search: input.current?.value.trim(), page: 0 }), TYPING_PAUSE_MS);
+    timer.current = setTimeout(() => {
+      timer.current = 0;
+      setParams({ search: input.current?.value.trim(), page: 0 });
+    }, TYPING_PAUSE_MS);
   };
   return html`<label class="search">
     <${Icon} name="search" />
@@ -90,7 +93,7 @@ export function connectionKey({ key, node, displacement }) {
   return `${key} ${node} ${displacement?.region_id}`;
 }
 
-/** @param {{ user: string, network: string }} client */
+/** @param {{ user?: string, network?: string }} client */
 export function owner({ user, network }) {
   return [user, network].filter(Boolean).join(" · ");
 }

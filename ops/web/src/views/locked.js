@@ -1,9 +1,12 @@
 import { html } from "htm/preact";
+import { useEffect, useRef } from "preact/hooks";
 import { Empty } from "../components/basics.js";
 import { setToken } from "../token.js";
 
 /** @param {{ rejected: boolean }} props */
 export function Locked({ rejected }) {
+  const input = useRef(/** @type {HTMLInputElement | null} */ (null));
+  useEffect(() => input.current?.focus(), []);
   /** @param {SubmitEvent & { currentTarget: HTMLFormElement }} event */
   const submit = (event) => {
     event.preventDefault();
@@ -16,7 +19,7 @@ export function Locked({ rejected }) {
         Open the URL that <code>causeway ui</code> printed, or paste it here. Each run has a new token.
       <//>
       <form class="fields" onSubmit=${submit}>
-        <label>URL or token<input name="token" required autocomplete="off" spellcheck=${false} /></label>
+        <label>URL or token<input ref=${input} name="token" required autocomplete="off" spellcheck=${false} /></label>
         <button class="primary" type="submit">Open</button>
       </form>
     </div>

@@ -67,7 +67,7 @@ export function NodeDetail({ fleet, params }) {
         ${
           probes.length > 0
             ? html`<${Table} label="Probes" columns=${columns} rows=${probes} />`
-            : html`<${Empty} icon="search" title="Not probed yet">Other nodes check this one in turn, as a client would.<//>`
+            : html`<${Empty} icon="search" title="No current probe">While a node is up, the others check it in turn, as a client would.<//>`
         }
       <//>
     </div>

@@ -11,7 +11,7 @@ import { hasCoordinates, regionName, regionsOf, toneOf, total, verdictOf, worstF
 import { compact, count, duration, plural, rate } from "../format.js";
 import { href } from "../route.js";
 
-/** @import { Health, Traffic, ViewProps } from "../types.d.ts" */
+/** @import { Traffic, ViewProps } from "../types.d.ts" */
 /** @import { RegionView } from "../fleet.js" */
 
 /** @type {{ title: string, format: (value: number) => string, series: [string, (sample: Traffic) => number][] }[]} */
@@ -51,7 +51,16 @@ const REGION_COLUMNS = [
 
 /** @param {ViewProps} props */
 export function Overview({ fleet }) {
-  const { health, nodes, history } = fleet;
+  const { health, nodes, notes, history } = fleet;
+  if (health.state === "unknown") {
+    return html`<div class="verdict warning" role="status">
+      <${Icon} name="warning" />
+      <div>
+        <h1>Unknown</h1>
+        <p>The console gets no answer. Run <code>causeway status</code> on another node, or <code>causeway doctor</code> from outside.</p>
+      </div>
+    </div>`;
+  }
   const regions = regionsOf(fleet);
   const states = Map.groupBy(nodes, verdictOf);
   const others = [...states].filter(([state]) => toneOf(state) !== "ok").map(([state, { length }]) => `${length} ${state}`);
@@ -62,7 +71,7 @@ export function Overview({ fleet }) {
   const cutOff = new Set(health.map_links.filter((link) => link.no_working_entry).map((link) => link.network));
   return html`
     <div class="summary">
-      <${Verdict} health=${health} />
+      <${Verdict} fleet=${fleet} />
       <${Tile} label="Nodes up" value="${nodes.filter((node) => node.state === "up").length} of ${nodes.length}">
         ${others.join(", ").replace("maintenance", "in maintenance") || `in ${plural(regions.length, "region")}`}
       <//>
@@ -80,6 +89,7 @@ export function Overview({ fleet }) {
         The clients of network ${[...cutOff].join(", ")} have no working relay of the fleet in their map.
       <//>`
     }
+    ${notes.map(({ message }) => html`<${Notice} tone="info"><${Prose} text=${message} /><//>`)}
     ${
       open.length > 0 &&
       html`<${Notice} tone="info">
@@ -122,13 +132,21 @@ function Consensus({ fleet: { health, nodes } }) {
   <//>`;
 }
 
-/** @param {{ health: Health }} props */
-function Verdict({ health: { state, findings } }) {
+/** @param {Pick<ViewProps, "fleet">} props */
+function Verdict({
+  fleet: {
+    health: { state, findings },
+    notes,
+  },
+}) {
   const counts = Map.groupBy(findings, (finding) => finding.severity);
   const problems = ["failure", "warning"].flatMap((severity) => {
     const found = counts.get(severity);
     return found ? plural(found.length, severity) : [];
   });
+  if (notes.length > 0) {
+    problems.push(`${plural(notes.length, "note")} about clients`);
+  }
   const tone = toneOf(state);
   const title = { healthy: "Healthy", maintenance: "In maintenance", failing: "Failing" }[state] ?? state;
   const otherwise = state === "maintenance" ? "Planned work; nothing has failed" : "Nothing needs attention";

@@ -1,9 +1,10 @@
 import { html } from "htm/preact";
+import { useRef } from "preact/hooks";
 import { Badge, Card, ClientLink, Empty, Heading, Loaded, NodeLink } from "../components/basics.js";
 import { Icon } from "../components/icon.js";
 import { regionName } from "../fleet.js";
 import { capitalise, latency } from "../format.js";
-import { usePoll } from "../hooks.js";
+import { usePoll, withoutOldData } from "../hooks.js";
 import { href } from "../route.js";
 import { owner } from "./clients.js";
 
@@ -15,13 +16,14 @@ const SUGGESTIONS_MS = 30_000;
 export function Path({ fleet, params }) {
   const [from, to] = [params.get("from") ?? "", params.get("to") ?? ""];
   /** @type {import("../hooks.js").Poll<ClientPage>} */
-  const busiest = usePoll("clients", { limit: 100 }, SUGGESTIONS_MS);
+  const busiest = usePoll("clients", { limit: 100 }, { interval: SUGGESTIONS_MS });
   const names = new Set(busiest.data?.clients.map(({ name, key }) => name || key));
-  /** @param {SubmitEvent & { currentTarget: HTMLFormElement }} event */
-  const submit = (event) => {
+  const form = useRef(/** @type {HTMLFormElement | undefined} */ (undefined));
+  /** @param {string[]} fields those that become the source and the destination */
+  const trace = (fields) => (/** @type {Event} */ event) => {
     event.preventDefault();
-    const form = new FormData(event.currentTarget);
-    location.assign(href("path", { from: `${form.get("from")}`.trim(), to: `${form.get("to")}`.trim() }));
+    const [from, to] = fields.map((name) => `${new FormData(form.current).get(name)}`.trim());
+    location.assign(href("path", { from, to }));
   };
   const field = (/** @type {string} */ name, /** @type {string} */ value) => html`<label>
     ${capitalise(name)}
@@ -29,9 +31,9 @@ export function Path({ fleet, params }) {
   </label>`;
   return html`
     <${Heading} title="Path" parent=${["clients", "Clients"]} detail="The route that a packet would take now. Nothing is sent." />
-    <form class="card fields" onSubmit=${submit}>
+    <form class="card fields" ref=${form} onSubmit=${trace(["from", "to"])}>
       ${field("from", from)}
-      <a class="button" href=${href("path", { from: to, to: from })} aria-label="Reverse" title="Reverse"><${Icon} name="swap" /></a>
+      <button type="button" onClick=${trace(["to", "from"])} aria-label="Reverse" title="Reverse"><${Icon} name="swap" /></button>
       ${field("to", to)}
       <button class="primary" type="submit">Trace</button>
       <datalist id="busiest">${[...names].map((name) => html`<option value=${name} />`)}</datalist>
@@ -47,7 +49,7 @@ export function Path({ fleet, params }) {
 /** @param {{ fleet: Fleet, from: string, to: string }} props */
 function Route({ fleet, from, to }) {
   /** @type {import("../hooks.js").Poll<Trace>} */
-  const poll = usePoll("trace", { from, to });
+  const poll = withoutOldData(usePoll("trace", { from, to }));
   const { delivered, unanswered } = poll.data ?? {};
   const [tone, verdict] = delivered ? ["ok", "Delivered"] : unanswered ? ["warning", "Incomplete"] : ["failure", "Not delivered"];
   return html`<${Card} title="Route" aside=${poll.data && html`<${Badge} tone=${tone}>${verdict}<//>`}>

@@ -1,15 +1,16 @@
 import { html } from "htm/preact";
+import { useState } from "preact/hooks";
 import { Badge, Bar, Card, Choice, Empty, Heading, Loaded, NodeLink } from "../components/basics.js";
 import { PAGE_SIZE, Pager, Table } from "../components/table.js";
 import { toneOf } from "../fleet.js";
 import { bytes, capitalise, NONE, shortKey } from "../format.js";
-import { usePoll } from "../hooks.js";
+import { apiUrl, request, usePoll } from "../hooks.js";
 import { pageOf, setParams } from "../route.js";
 import { owner } from "./clients.js";
 
 /** @import { Budget, Usage, UsageRow, ViewProps } from "../types.d.ts" */
 
-const POLL_MS = 5000;
+const POLLING = { interval: 5000 };
 const GROUPINGS = { machine: "Machine", user: "User", network: "Network", node: "Node", protocol: "Protocol" };
 const PERIODS = { 1: "Today", 7: "7 days", 30: "30 days", 90: "90 days" };
 
@@ -17,8 +18,8 @@ const PERIODS = { 1: "Today", 7: "7 days", 30: "30 days", 90: "90 days" };
 export function UsageView({ params }) {
   const [by, days, page] = [params.get("by") ?? "machine", params.get("days") ?? "30", pageOf(params)];
   /** @type {import("../hooks.js").Poll<Usage>} */
-  const usage = usePoll("usage", { by, days, offset: page * PAGE_SIZE, limit: PAGE_SIZE }, POLL_MS);
-  const budgets = usePoll("budgets", {}, POLL_MS);
+  const usage = usePoll("usage", { by, days, offset: page * PAGE_SIZE, limit: PAGE_SIZE }, POLLING);
+  const budgets = usePoll("budgets", {}, POLLING);
   const choice = (
     /** @type {string} */ label,
     /** @type {string} */ name,
@@ -34,6 +35,7 @@ export function UsageView({ params }) {
       <${Loaded} poll=${usage}>
         ${(/** @type {Usage} */ data) => html`<${UsageTable} usage=${data} by=${by} /><${Pager} page=${page} total=${data.total} />`}
       <//>
+      <${Export} by=${by} days=${days} />
     <//>
     <${Card} title="Egress budgets">
       <${Loaded} poll=${budgets}>${(/** @type {{ budgets: Budget[] }} */ data) => html`<${Budgets} ...${data} />`}<//>
@@ -41,11 +43,29 @@ export function UsageView({ params }) {
   `;
 }
 
-/** @param {UsageRow} row has only the fields of its grouping */
+/** @param {{ by: string, days: string }} report */
+function Export({ by, days }) {
+  const [failure, setFailure] = useState("");
+  // A link could not send the token.
+  const download = async () => {
+    const { data, error } = await request(apiUrl("usage-csv", { by, days }));
+    setFailure(error?.message ?? "");
+    if (!error) {
+      const href = URL.createObjectURL(new Blob([data], { type: "text/csv" }));
+      Object.assign(document.createElement("a"), { href, download: `usage-by-${by}-${days}d.csv` }).click();
+      URL.revokeObjectURL(href);
+    }
+  };
+  return html`<footer class="pager">
+    <span role="status">${failure}</span><button type="button" onClick=${download}>Download CSV</button>
+  </footer>`;
+}
+
+/** @param {UsageRow} row */
 function subject(row) {
   if (row.machine || row.id) {
     const detail = [owner(row), row.protocol].filter(Boolean).join(" · ");
-    return html`<b class="name">${row.machine || shortKey(row.id)}</b><small>${detail}</small>`;
+    return html`<b class="name">${row.machine || shortKey(row.id ?? "")}</b><small>${detail}</small>`;
   }
   const [name = "Unnamed", detail] = [row.user, row.network, row.protocol].filter(Boolean);
   return row.node ? html`<${NodeLink} name=${row.node} />` : html`<b class="name">${name}</b><small>${detail}</small>`;

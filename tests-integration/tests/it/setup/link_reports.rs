@@ -124,7 +124,10 @@ async fn a_lone_node_that_has_moved_reports_its_dead_link_until_that_is_replaced
     let link = word(&fra.run("causeway token link", 0, "").await?, "cwl1:")?;
     get_map(&link, new_port, Some(&current_report(&link, new_port, 30_000).await?)).await?;
     let status = fra.until("causeway status", 0, "Clients can connect").await?;
-    ensure!(!status.contains("causeway-link@"), "{status}");
+    ensure!(!status.contains("causeway-link@") && !status.contains("failover"), "{status}");
+    let (mut console, printed) = fra.start("causeway ui", "Ctrl-C").await?;
+    crate::console::shows(&word(&printed, "http://")?, "Map delivery .* default Headscale .*Alive Current No").await?;
+    console.kill().await?;
     fra.stop(node).await
 }
 
