@@ -89,11 +89,17 @@ impl MeshProxies {
 
     /// Closes every connection between two nodes, in both directions, and refuses new ones.
     pub async fn cut(&self, one: &str, other: &str) {
+        self.block(one, other).await;
+        self.block(other, one).await;
+    }
+
+    /// Closes and refuses the connections that `dialler` makes to `target`.
+    pub async fn block(&self, dialler: &str, target: &str) {
         let closed = {
             let mut state = self.shared.state.lock();
-            state.cut.insert(pair(one, other));
-            let between = |from: &str, to: &str| pair(from, to) == pair(one, other);
-            state.open.iter().filter(|(from, to, _)| between(from, to)).map(|(_, _, close)| close.clone()).collect::<Vec<_>>()
+            state.cut.insert((dialler.to_owned(), target.to_owned()));
+            let blocked = state.open.iter().filter(|(from, to, _)| from == dialler && to == target);
+            blocked.map(|(_, _, close)| close.clone()).collect::<Vec<_>>()
         };
         for close in closed {
             close.cancel();
@@ -133,7 +139,7 @@ impl Shared {
         let Some(dialler) = self.dialler(from, proxy).await else { return };
         {
             let mut state = self.state.lock();
-            if state.cut.contains(&pair(&dialler, &to)) {
+            if state.cut.contains(&(dialler.clone(), to.clone())) {
                 return;
             }
             state.open.push((dialler, to, close.clone()));
@@ -156,11 +162,6 @@ impl Shared {
         let nodes = self.state.lock().nodes.clone();
         nodes.into_iter().find(|(pid, _)| holds_socket(*pid, &inode)).map(|(_, name)| name)
     }
-}
-
-fn pair(one: &str, other: &str) -> (String, String) {
-    let (small, large) = if one < other { (one, other) } else { (other, one) };
-    (small.to_owned(), large.to_owned())
 }
 
 /// The inode of an IPv4 TCP socket. Sockets with different peers, closed ones too, can share a local address.

@@ -94,6 +94,8 @@ async fn a_node_with_a_full_disk_relays_on_without_raft_and_says_so() -> anyhow:
     }
     let drain = cluster.causeway("b-1", &["node", "drain", "b-1"]).await?;
     ensure!(String::from_utf8_lossy(&drain.stderr).contains("at most one voter"), "a second voter may go: {drain:?}");
+    let change = cluster.causeway("c-1", &["token", "join", "--timeout=4s"]).await?;
+    ensure!(String::from_utf8_lossy(&change.stderr).contains("No space left"), "the cause is hidden: {change:?}");
 
     // It relays on, and takes new clients.
     clients.push(TestClient::connect(&cluster, "c-1").await?);

@@ -21,7 +21,7 @@ const CLIENTS: usize = 6;
 /// After any fault or repair, routes and status are right again within this.
 pub(crate) const BOUND: Duration = Duration::from_secs(15);
 /// In a stable network, a client that has connected is reachable within this.
-const LOGIN_BOUND: Duration = Duration::from_secs(2);
+pub(crate) const LOGIN_BOUND: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(crate) struct Clients {
@@ -37,7 +37,7 @@ pub(crate) struct Connection {
     /// When the process that it is connected to started.
     process: Duration,
     pub(crate) rank: Rank,
-    since: Duration,
+    pub(crate) since: Duration,
 }
 
 struct NodeTables<'a> {
@@ -81,12 +81,25 @@ impl World {
         })
     }
 
+    /// Whether `to` has dialled `from`, which can then send on that connection.
+    fn has_reverse_link(&self, from: usize, to: NodeId) -> bool {
+        self.process(from)
+            .zip(self.host_of(to))
+            .is_some_and(|(own, to)| self.has_packet_link(to, own.id()) && self.are_peers(to, from))
+    }
+
     /// Tells each control plane which of its packet links are down, as the node does.
     pub(crate) fn report_packet_links(&self) {
         for (machine, process) in self.running() {
             let heard = process.handles.view.live_nodes().borrow().to_vec();
             let dead = heard.into_iter().filter(|node| !self.has_packet_link(machine, *node));
-            process.handles.status.set_dead_links(dead.map(|node| (node, "timed out".to_owned())).collect());
+            let others: Vec<NodeId> = process.handles.nodes.borrow().others().map(|node| node.id()).collect();
+            let reversed =
+                others.into_iter().filter(|node| !self.has_packet_link(machine, *node) && self.has_reverse_link(machine, *node));
+            process
+                .handles
+                .status
+                .set_packet_links(dead.map(|node| (node, "timed out".to_owned())).collect(), reversed.collect());
         }
     }
 
@@ -152,7 +165,7 @@ impl World {
         let mut process = self.process(machine).unwrap();
         let origin = process.id();
         loop {
-            let link_is_up = |node| self.has_packet_link(machine, node);
+            let link_is_up = |node| self.has_packet_link(machine, node) || self.has_reverse_link(machine, node);
             let tables =
                 NodeTables { view: &process.handles.view, link_is_up: &link_is_up, holds_destination: machine == to.machine };
             let decision =
@@ -164,7 +177,9 @@ impl World {
             };
             invariant!(path.push(process.id()).is_ok(), "reachability: n{machine} forwards a packet beyond the hop limit");
             invariant!(!path.contains(next_hop), "reachability: n{machine} sends a packet into a loop");
-            let next = self.machine_of(next_hop.0).filter(|next| self.hardware.lock().carries_packets(machine, *next));
+            let is_reversed = self.has_reverse_link(machine, next_hop);
+            let next =
+                self.machine_of(next_hop.0).filter(|next| is_reversed || self.hardware.lock().carries_packets(machine, *next));
             let Some((next, receiver)) = next.and_then(|next| Some((next, self.process(next)?))) else {
                 return Ok(Err(format!("is sent from n{machine} into a dead link")));
             };

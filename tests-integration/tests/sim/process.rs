@@ -39,6 +39,11 @@ impl Process {
         self.handles.status.cluster_status()
     }
 
+    pub(crate) fn unseen(&self) -> Vec<v1::UnseenNode> {
+        let _clock = self.runtime.enter();
+        self.handles.status.unseen()
+    }
+
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let _clock = self.runtime.enter();
         self.handles.status.cluster_with_findings().1

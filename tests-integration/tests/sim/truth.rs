@@ -7,8 +7,9 @@ use causeway_control::testing::sim;
 use causeway_control::{Fatal, StartError};
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1::{Accepting, Verdict};
 
-use crate::clients::BOUND;
+use crate::clients::{BOUND, LOGIN_BOUND};
 use crate::process::{Exit, Process};
 use crate::world::{Checked, SETTLE_TIME, World, invariant};
 
@@ -29,6 +30,8 @@ impl World {
         }
         for (observer, process) in self.running() {
             self.check_findings(observer, &process)?;
+            self.check_verdicts(observer, &process)?;
+            self.check_presence(observer, &process)?;
             if self.stable_for() >= BOUND + SETTLE_TIME && self.voters.1 + BOUND <= self.now() {
                 self.check_connected_majority(observer, &process)?;
             }
@@ -58,6 +61,43 @@ impl World {
         );
         let unfounded = findings.iter().find(|finding| !self.has_cause(observer, finding));
         invariant!(unfounded.is_none(), "truthful status: n{observer} reports without a cause: {}", unfounded.unwrap().message);
+        Ok(())
+    }
+
+    /// No dead node is said to work, and a node that is cut off from all others calls none of them dead.
+    fn check_verdicts(&self, observer: usize, process: &Process) -> Checked {
+        let is_apart = |other: usize| {
+            let hardware = self.hardware.lock();
+            other == observer || !(hardware.can_dial(observer, other) || hardware.can_dial(other, observer))
+        };
+        let is_alone = (0..self.size()).all(is_apart);
+        for summary in process.status().nodes {
+            let (id, verdict, accepting) =
+                (NodeId(summary.node.as_ref().unwrap().node_id), summary.verdict(), summary.accepting());
+            let is_true = match self.host_of(id) {
+                None => verdict < Verdict::Unverified && accepting <= Accepting::No,
+                Some(machine) if is_alone && machine != observer && self.is_member_for(observer, machine) => {
+                    self.operator.drained.contains(&id) || (verdict, accepting) == (Verdict::Unknown, Accepting::Unknown)
+                }
+                Some(_) => true,
+            };
+            invariant!(is_true, "truthful status: n{observer} calls {id} {verdict:?}, and accepting {accepting:?}");
+        }
+        Ok(())
+    }
+
+    /// A connected client is present, or its node is named as unseen.
+    fn check_presence(&self, observer: usize, process: &Process) -> Checked {
+        let unseen = process.unseen();
+        for client in self.clients.connections.iter().flatten().filter(|client| client.since + LOGIN_BOUND <= self.now()) {
+            let Some(holder) = self.holder(client).filter(|_| self.is_member_for(observer, client.machine)) else { continue };
+            let is_admitted = unseen.iter().any(|node| node.node_id == holder.id().0);
+            invariant!(
+                is_admitted || process.handles.view.has_valid_claim(&client.key.into()),
+                "truthful status: n{observer} says that a client of n{} is not connected",
+                client.machine
+            );
+        }
         Ok(())
     }
 

@@ -63,8 +63,7 @@ async fn sync_pushes_headscales_names_which_outlast_a_restart() -> anyhow::Resul
     let (mut cluster, api) = (Cluster::start(2, 1, &[]).await?, TcpListener::bind("127.0.0.1:0").await?);
     cluster.guard_secret("hskey-api-secret");
     let key = NodePrivate::generate();
-    let nodes =
-        json!({ "nodes": [{ "id": "7", "nodeKey": key.public().to_text(), "givenName": "nas", "user": { "name": "ann" } }] });
+    let nodes = json!({ "nodes": [{ "id": "7", "nodeKey": key.public().to_text(), "givenName": "nas", "ipAddresses": ["100.64.0.7", "fd7a:115c:a1e0::7"], "user": { "name": "ann" } }] });
     let file = cluster.dir().join("derp.yaml");
     let command = |api_key: &str, network: &str| {
         let mut command = tokio::process::Command::new(cluster.programs().causeway());
@@ -117,5 +116,8 @@ async fn sync_pushes_headscales_names_which_outlast_a_restart() -> anyhow::Resul
     cluster.wait_route("a-1", client.key()).await?;
     let anns = cluster.causeway_json("a-1", &["presence", "ls", "--user", "ann"]).await?;
     ensure!(anns[0]["name"] == "nas" && anns[0]["key"] == client.key().to_text(), "{anns}");
+    for command in [["presence", "get", "100.64.0.7"], ["client", "get", "fd7a:115c:a1e0:0::7"]] {
+        ensure!(cluster.causeway_json("a-1", &command).await?["key"] == client.key().to_text());
+    }
     cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }

@@ -128,7 +128,7 @@ fn an_existing_link_switches_to_failover_and_back() -> anyhow::Result<()> {
 
         hs.stop(hs.start(&format!("{link} {MANAGE}"), "no failover between regions").await?.0).await?;
         hs.run(DEBUG_PAGE, 0, "public.invalid").await?;
-        let (linked, printed) = hs.start(&format!("{link} --manage --public-relays drop"), "Failover is on").await?;
+        let (linked, printed) = hs.start(&format!("{link} --manage --public-relays drop"), "ready for failover").await?;
         ensure!(printed.contains("a power cut of this server, which also runs fra-1, nyc-1"), "{printed}");
         server.serves("901", "fffn").await?;
         server.serves("902", "nnnf").await?;
@@ -136,7 +136,7 @@ fn an_existing_link_switches_to_failover_and_back() -> anyhow::Result<()> {
         hs.run(&server.link(MANAGE)?.replace("--dir .", "--dir other"), 1, "another `causeway link` manages").await?;
         hs.stop(linked).await?;
         server.starts().await?;
-        hs.stop(hs.start(link, "Failover is on").await?.0).await?;
+        hs.stop(hs.start(link, "ready for failover").await?.0).await?;
         ensure!(server.starts().await? == 0);
 
         hs.run(&format!("{link} --unmanage; cmp stock config.yaml"), 0, "no longer get the fleet's regions").await?;

@@ -91,7 +91,7 @@ async fn the_spans_of_packets_to_a_stalled_receiver_agree_with_the_metrics() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_probe_is_delivered_and_failed_requests_are_errors() -> anyhow::Result<()> {
+async fn a_probe_is_delivered_and_requests_have_their_status() -> anyhow::Result<()> {
     let mut exports = Exports::collect().await?;
     let [endpoint, ratio] = &exports.settings;
     let cluster = Cluster::start(3, 1, &[endpoint, ratio, "prober.interval_seconds=1"]).await?;
@@ -101,7 +101,8 @@ async fn a_probe_is_delivered_and_failed_requests_are_errors() -> anyhow::Result
         let (probe, failed, answered) = (find("target")?, find("/GetPresence")?, find("/GetClusterStatus")?);
         assert_eq!([probe.get("probe"), probe.get("outcome")], ["true", "delivered"]);
         assert!(!probe.has_failed() && probe.get("why").contains("probe"));
-        assert!(failed.has_failed() && !answered.has_failed());
+        assert!(!failed.has_failed() && !answered.has_failed(), "an absent key is no error of the server");
+        assert_eq!([failed.get("rpc.method"), failed.get("rpc.status_code")], ["causeway.v1.Operator/GetPresence", "NOT_FOUND"]);
         assert_eq!([failed.get("rpc.grpc.status_code"), failed.get("causeway.node")], ["5", "a-1"]);
         assert_eq!(answered.get("rpc.grpc.status_code"), "0");
         Some(())
