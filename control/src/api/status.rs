@@ -145,11 +145,9 @@ impl Status {
     /// The members whose current claims this node does not know.
     #[must_use]
     pub fn unseen(&self) -> Vec<v1::UnseenNode> {
-        let (fleet, nodes) = (&self.fleet, self.fleet.directory.nodes());
-        // The claims of a node with only a reverse link arrive through Raft.
-        let gets_log = || fleet.raft_fault(self.own()).is_none() && (self.group().quorum || fleet.leader_elsewhere().is_some());
-        let is_seen = |node: NodeId| fleet.reach(node) >= Reach::Indirect || (fleet.has_reverse_link(node) && gets_log());
-        let unseen = nodes.others().filter(|node| node.admitted && !is_seen(node.id()));
+        let nodes = self.fleet.directory.nodes();
+        // That includes a node with only a reverse link: its claims arrive through Raft, which may not reach it.
+        let unseen = nodes.others().filter(|node| node.admitted && self.fleet.reach(node.id()) < Reach::Indirect);
         unseen.map(|node| v1::UnseenNode { node_id: node.id().0, name: node.record.name.clone() }).collect()
     }
 

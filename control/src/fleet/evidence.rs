@@ -276,7 +276,7 @@ impl Fleet {
                     };
                     let is_own_fault = nodes.len() > 2 && nodes.others().all(|other| !self.view.hears(other.id()));
                     let suspect = if is_own_fault {
-                        "This node can dial no other, so check its own outgoing firewall"
+                        "This node can dial no other, so check its own outgoing firewall first, and then `causeway status` on that node"
                     } else {
                         "Check its firewall and `advertise.mesh`"
                     };

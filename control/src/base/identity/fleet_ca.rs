@@ -159,6 +159,6 @@ mod tests {
     fn the_derivation_never_changes() {
         let key: MeshKey = "01".repeat(32).parse().expect("64 hex digits");
         assert_eq!(FleetCa::derive(&key).fingerprint(), "dd5f7eda35074370");
-        assert_eq!(HEXLOWER.encode(&Sha256::digest(FleetCa::derive(&key).ecdsa().1)[..8]), "PINME");
+        assert_eq!(HEXLOWER.encode(&Sha256::digest(FleetCa::derive(&key).ecdsa().1)[..8]), "d5a422d2fe86435e");
     }
 }

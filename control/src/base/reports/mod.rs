@@ -47,7 +47,7 @@ pub(crate) enum DialError {
     WrongNode { expected: NodeId, found: NodeId },
     #[error("{}", crate::base::identity::MeshTlsError::CertificateTime)]
     Clock,
-    #[error("connection refused")]
+    #[error("Connection refused")]
     Refused,
     #[error("{0}")]
     Other(String),
