@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use causeway_client::Trust;
 use causeway_control::{Handles, Secrets};
-use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_proto::checks::{Code, Finding, Severity, Subject};
 use causeway_rpc::health::NodeState;
 use causeway_rpc::wire::monitor::Event;
 use http::{Request, header};
@@ -34,8 +34,9 @@ use queue::{Events, Queue};
 pub(crate) use url::WebhookUrl;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A node that has just started has not reached its peers yet, and lacks their events.
-const WARM_UP: Duration = Duration::from_secs(10);
+/// A node that has just started has not reached its peers yet, and lacks their events. This is no multiple of [`TURN`], so that
+/// its report of its own return does not coincide with another node's.
+const WARM_UP: Duration = Duration::from_secs(15);
 /// Shorter changes are not reported.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -153,7 +154,12 @@ fn changes(snapshot: &Snapshot, reported: &Events) -> Events {
         let is_absence =
             matches!(finding.code, Code::NodeUnreachable | Code::LinkDown | Code::LeaderUnreachable | Code::NodeNotSynced);
         let node = snapshot.name_of(finding.node);
-        let subject = format!("webhook/{}/{node}", if is_absence { "absence" } else { finding.code.entry().name });
+        let subject = match finding.code.entry().name {
+            _ if is_absence => format!("webhook/absence/{node}"),
+            // The nodes notice the outage of a shared source one after another.
+            code if finding.code.subject() == Subject::Admission => format!("webhook/{code}/"),
+            code => format!("webhook/{code}/{node}"),
+        };
         failures.entry(subject.clone()).or_insert_with(|| shortened(Event { subject, ..raised(finding, node) }));
     }
     let open = || reported.values().filter(|event| !event.state.is_empty());

@@ -32,7 +32,10 @@ impl Queue {
     pub(super) fn look(&mut self, mut changes: Events, reported: &Events, delay: Duration, now: Instant) -> Vec<Event> {
         self.waiting.retain(|subject, Waiting { event, is_attempted, .. }| match changes.remove(subject) {
             Some(change) if change.state.is_empty() == event.state.is_empty() => {
-                *event = Event { at_us: event.at_us, ..change };
+                // A retry reports the outage, and not the last step of the recovery.
+                if !*is_attempted {
+                    *event = Event { at_us: event.at_us, ..change };
+                }
                 true
             }
             Some(_) => false,
@@ -97,6 +100,20 @@ mod tests {
     fn a_failure_is_sent_once_and_a_glitch_never() {
         assert_eq!(attempts(NEVER, 0, NEVER), [5]);
         assert!(attempts(4, 0, NEVER).is_empty() && attempts(NEVER, 0, 3).is_empty());
+    }
+
+    #[test]
+    fn a_retry_has_the_text_of_the_first_attempt() {
+        let (mut queue, start) = (Queue::default(), Instant::now());
+        for (second, text) in [(0, "unreachable"), (60, "catching up")] {
+            let event = Event { state: "failure".to_owned(), message: text.to_owned(), ..Event::default() };
+            let now = start + Duration::from_secs(second);
+            assert_eq!(
+                queue.look([("a".to_owned(), event)].into(), &Events::new(), Duration::ZERO, now)[0].message,
+                "unreachable"
+            );
+            queue.attempted(false, now);
+        }
     }
 
     #[test]
