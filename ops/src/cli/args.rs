@@ -218,7 +218,7 @@ pub(crate) enum Command {
     ///
     /// Queries each node that a packet from SRC to DST would pass, and prints its routing decision.
     Trace {
-        /// The sender: a machine name, NETWORK/NAME, or a public key (`nodekey:HEX` or 64 hex digits).
+        /// The sender: a machine name or tailnet address, NETWORK/NAME, or a public key (`nodekey:HEX` or 64 hex digits).
         src: ClientArg,
         /// The receiver.
         dst: ClientArg,

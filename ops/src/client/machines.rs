@@ -258,7 +258,7 @@ fn choose(typed: &str, Report { mut clients, unanswered, .. }: Report) -> Result
         [] => {
             if let Some(nodes) = Unanswered::list(&Unanswered::of(unanswered)) {
                 return Err(Failure::Unreachable(format!(
-                    "no node that answered knows a machine named {typed:?}, but these did not: {nodes}"
+                    "a machine named {typed:?} may be known to a node that did not answer: {nodes}"
                 )));
             }
             let hint = "expected a name from `causeway presence ls`, a tailnet address, the start of a connected or refused key, or `nodekey:` and 64 hex digits";

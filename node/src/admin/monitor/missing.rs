@@ -90,16 +90,18 @@ impl Monitor {
         let mut names: Vec<(bool, String)> = machines.keys().map(name).collect();
         names.sort_unstable();
         let mut list = Vec::from_iter(names.iter().take(NAMES_MAX).map(|(_, name)| name.as_str())).join(", ");
-        let who = match names.len() {
-            0 => return None,
-            1 => "1 machine has lost its connection in the last ten minutes, and has".to_owned(),
-            count => format!("{count} machines have lost their connection in the last ten minutes, and have"),
-        };
         list += if names.len() > NAMES_MAX { ", …" } else { "" };
+        let (who, has) = match names.len() {
+            0 => return None,
+            1 => ("1 machine".to_owned(), "has lost its connection in the last ten minutes, and has"),
+            count => (format!("{count} machines"), "have lost their connection in the last ten minutes, and have"),
+        };
         let unseen = Vec::from_iter(self.status.unseen().into_iter().map(|node| node.name)).join("`, `");
-        let doubt = if unseen.is_empty() { unseen } else { format!(", unless to `{unseen}`, which this node cannot see") };
-        let message =
-            format!("{who} not returned{doubt}: {list}. A sleeping laptop does that too; see `causeway client get NAME`");
+        let message = if unseen.is_empty() {
+            format!("{who} {has} not returned: {list}. A sleeping laptop does that too; see `causeway client get NAME`")
+        } else {
+            format!("{who} of the last ten minutes may be offline, or at `{unseen}`, which this node cannot see: {list}")
+        };
         Some(Note { code: "machines_missing".to_owned(), message })
     }
 }

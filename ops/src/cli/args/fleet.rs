@@ -205,10 +205,11 @@ pub(crate) enum PresenceCommand {
     /// Show where a client is connected.
     ///
     /// Lists all claims on its key, and shows which one is preferred and why. For a client that has left, prints where and when
-    /// it was last seen and why it disconnected. Exits with 3 unless a claim is valid.
+    /// it was last seen and why it disconnected. Unless a claim is valid, it exits with 3, or with 4 if the client may be at a
+    /// node that this one cannot see.
     Get {
-        /// A machine name, NETWORK/NAME, a client key (`nodekey:HEX` or 64 hex digits), a tx3 target's digest, or a Turbo Tunnel
-        /// session name.
+        /// A machine name or tailnet address, NETWORK/NAME, a client key (`nodekey:HEX` or 64 hex digits), a tx3 target's digest,
+        /// or a Turbo Tunnel session name.
         // The argument needs its own ID, because `key` is a global flag.
         #[arg(id = "client_key", value_name = "NAME|KEY", allow_hyphen_values = true)]
         key: ClientArg,

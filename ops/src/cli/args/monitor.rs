@@ -29,7 +29,7 @@ pub(crate) enum InspectCommand {
     /// A client has one connection for each region that it uses. If it has none, shows where and when it was last seen.
     /// Also shows which nodes refuse it, and why.
     Get {
-        /// A machine name, NETWORK/NAME, a public key (`nodekey:HEX` or 64 hex digits), or its first 6 to 31 digits.
+        /// A machine name or tailnet address, NETWORK/NAME, a public key (`nodekey:HEX` or 64 hex digits), or its first 6 to 31 digits.
         #[arg(value_name = "NAME|KEY")]
         client: ClientArg,
     },

@@ -169,7 +169,8 @@ async fn get(
 /// Prints what the nodes remember of a client without claims, and returns `failure`.
 async fn explain_absence(operator: &Operator, key: KeyArg, failure: Failure, output: &mut Output<'_>) -> Result<(), Failure> {
     let History { identity, last_seen, unanswered, .. } = machines::history(operator, bytes_of(key)).await;
-    if let Some(identity) = identity {
+    // A failed read says nothing about the client, so that only a departure is worth showing.
+    if let Some(identity) = identity.filter(|_| last_seen.is_some() || matches!(failure, Failure::NotFound(_))) {
         let entry = Entry { key: key.0.to_text(), claims: Vec::new(), space: Space::Derp.name(), unseen: Vec::new() };
         let seen = LastSeen::describe(last_seen.as_ref());
         let text = format!("{}  {}\n{seen}", entry.key, identity.text());
