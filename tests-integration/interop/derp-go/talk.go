@@ -47,7 +47,12 @@ func talk(t *trial) error {
 		if err := side.send(peer, payload); err != nil {
 			return err
 		}
-		if err := expectPacket(t.ctx, received, peer, payload); err != nil {
+		err := expectPacket(t.ctx, received, peer, payload)
+		// The peer leaves after the last round, and the notice of that may overtake its packet.
+		for round == talkRounds-1 && err != nil && strings.Contains(err.Error(), "PeerGoneMessage") {
+			err = expectPacket(t.ctx, received, peer, payload)
+		}
+		if err != nil {
 			return fmt.Errorf("round %d: %w", round, err)
 		}
 	}

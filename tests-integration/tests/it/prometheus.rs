@@ -143,6 +143,8 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
     let mut empty: Vec<String> = targets.filter_map(|target| target["expr"].as_str()).map(interpolate).collect();
     ensure!(!read(DASHBOARD)?.contains("{{instance}}"), "a legend shows an address");
     ensure!(empty.len() > 30, "{empty:?}");
+    // A healthy fleet has no findings.
+    let findings = empty.extract_if(.., |query| query.contains("causeway_health_finding")).next().context("no such panel")?;
     let waited = wait_for("data in every panel", DEADLINE, async || {
         for query in empty.clone() {
             if prometheus.query(&query).await?.is_some_and(|samples| !samples.is_empty()) {
@@ -155,6 +157,7 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
 
     cluster.kill("b-1").await?;
     prometheus.wait_alerts("pending", &["CausewayNodeDown b-1"]).await?;
+    wait_for("a finding", DEADLINE, async || Ok(prometheus.query(&findings).await?.filter(|found| !found.is_empty()))).await?;
     cluster.finish(&["a-1"], &Expected::default().line("monthly egress budget")).await?;
 
     // Grafana would show the last value of a range, and colour it by the default threshold of 80.

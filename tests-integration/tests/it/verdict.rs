@@ -173,7 +173,7 @@ async fn a_node_that_is_cut_off_from_the_mesh_cannot_leave_until_it_stops_servin
     // This also ends the connections to its address from before the proxies.
     cluster.stop("b-1").await?;
     cluster.start_node("b-1").await?;
-    wait_verdicts(&cluster, &[Verdict::Unverified, Verdict::Failing], &["link_down"]).await?;
+    wait_verdicts(&cluster, &[Verdict::Unverified, Verdict::Unknown], &["link_down"]).await?;
     let leave = cluster.causeway("a-1", &["node", "leave", "b-1"]).await?;
     ensure!(!leave.status.success() && String::from_utf8_lossy(&leave.stderr).contains("accepts logins"), "{leave:?}");
 

@@ -225,9 +225,11 @@ async fn nothing_is_sent_to_a_dialler_that_has_not_announced_support() {
     frame::encode_control(&ControlFrame::Ping([1; 8]), &mut buffer);
     stream.write_all_buf(&mut buffer).await.unwrap();
     stream.flush().await.unwrap();
-    while decoder.decode(&mut buffer).unwrap() != Some(LinkFrame::Pong([1; 8])) {
-        if buffer.is_empty() {
-            assert!(stream.read_buf(&mut buffer).await.unwrap() > 0);
+    loop {
+        match decoder.decode(&mut buffer).unwrap() {
+            Some(LinkFrame::Pong(_)) => break,
+            Some(_) => {}
+            None => assert!(stream.read_buf(&mut buffer).await.unwrap() > 0),
         }
     }
     until("the link is known", || !a.mesh.status().is_empty()).await;

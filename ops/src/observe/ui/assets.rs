@@ -15,7 +15,7 @@ const PAGE: &str = include_str!("../../../web/src/index.html");
 const FILES: &[(&str, &[u8])] = embed! {
     "src/": "components/basics.js" "components/chart.js" "components/findings.js" "components/header.js" "components/icon.js"
         "components/map-layout.js" "components/map.js" "components/matrix.js" "components/table.js" "fleet.js" "format.js"
-        "hooks.js" "logo.svg" "main.js" "route.js" "styles/base.css" "styles/components.css" "styles/map.css"
+        "hooks.js" "logo.svg" "main.js" "route.js" "scroll.js" "styles/base.css" "styles/components.css" "styles/map.css"
         "styles/matrix.css" "styles/views.css" "theme.js" "token.js" "views/client.js" "views/clients.js" "views/events.js"
         "views/locked.js" "views/node.js" "views/nodes.js" "views/overview.js" "views/path.js" "views/usage.js"
         "views/refusals.js" "components/derp-map.js" "components/map-links.js";

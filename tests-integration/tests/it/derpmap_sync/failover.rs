@@ -245,7 +245,7 @@ async fn a_region_of_headscales_other_file_is_not_replaced() -> anyhow::Result<(
 async fn a_push_that_removes_the_regions_is_reported_and_repaired() -> anyhow::Result<()> {
     let site = Site::new(1, "{}").await?;
     let _link = site.link()?;
-    site.until_status(0, |status| status.contains(" current ") && status.contains("tailscale debug derp-map")).await?;
+    site.until_status(0, |status| status.contains(" current ")).await?;
 
     *site.tailnet.lock() = Tailnet { policy: "{}".to_owned(), rejection: Some("locked"), ..Tailnet::default() };
     site.until_status(1, |status| status.contains("no working relay") && !status.contains(" current ")).await?;

@@ -119,7 +119,7 @@ async fn a_node_that_serves_without_the_mesh_is_not_taken_for_dead() -> anyhow::
     cluster.stop("b-1").await?;
     cluster.start_node("b-1").await?;
     for node in ["a-1", "b-1"] {
-        let status = wait_printed(&cluster, node, &["status"], "failing unknown yes").await?;
+        let status = wait_printed(&cluster, node, &["status"], "unknown unknown yes").await?;
         ensure!(status.contains("blocked in both directions") && status.contains("A mesh link is down."), "{status}");
         ensure!(
             ["start it", "repair the voters", "evict", "gone permanently"].iter().all(|advice| !status.contains(advice)),
@@ -201,9 +201,11 @@ async fn a_watch_shows_what_becomes_of_each_claim_of_a_client_on_two_nodes() -> 
     wait_printed(&cluster, "a-1", &["presence", "count"], "2 claims, 1 of them home").await?;
     let request = WatchPresenceRequest { key: home.key().as_bytes().to_vec().into(), changes_only: true, ..Default::default() };
     let mut watch = cluster.operator("a-1").await?.watch_presence(request).await?.into_inner();
-    let mut next = async || {
+    let mut next = async || loop {
         let change = timeout(DEADLINE, watch.message()).await??.context("a change")?;
-        anyhow::Ok(format!("{} {}", change.change, change.home))
+        if change.change != "unseen" {
+            return anyhow::Ok(format!("{} {}", change.change, change.home));
+        }
     };
     ensure!(next().await? == "synced false");
     proxies.cut("a-1", "b-1").await;

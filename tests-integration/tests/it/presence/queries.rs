@@ -140,7 +140,7 @@ async fn check_queries(cluster: &Cluster, connected: &[&TestClient], lost: &[&Te
         let output = cluster.causeway("a-1", &["presence", "get", "-o", "json", &client.key().to_text()]).await?;
         let entry: Value = serde_json::from_slice(&output.stdout)?;
         let is_connected = connected.iter().any(|other| other.key() == client.key());
-        ensure!(output.status.code() == Some(if is_connected { 0 } else { 3 }), "{}: {entry}", output.status);
+        ensure!(output.status.code() == Some(if is_connected { 0 } else { 4 }), "{}: {entry}", output.status);
         ensure!(items(&entry["claims"]).any(|claim| claim["node"] == client.node()), "{entry}");
     }
 

@@ -46,7 +46,7 @@ async fn a_login_from_outside_outweighs_the_only_prober_until_the_node_really_fa
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_its_region_cannot_dial_shares_the_verdict_of_its_peer() -> anyhow::Result<()> {
+async fn a_node_that_its_region_cannot_dial_keeps_serving_in_the_view_of_both() -> anyhow::Result<()> {
     if !netns::is_available() {
         return Ok(());
     }
@@ -58,7 +58,7 @@ async fn a_node_that_its_region_cannot_dial_shares_the_verdict_of_its_peer() -> 
         second.start(&format!("causeway join {} --region fra --dir node", word(&printed, "cwj1:")?), VERIFIED).await?;
     first.run(&BLOCK.replace("443", "7443"), 0, "").await?;
     for server in [&first, &second] {
-        server.until("causeway status", 1, "Clients can connect to 1 of 2 relays.").await?;
+        server.until("causeway status", 1, "Clients can connect to 2 of 2 relays. A mesh link is down.").await?;
     }
     Ok(())
 }

@@ -51,7 +51,8 @@ async fn every_node_knows_which_map_is_served_and_names_the_next_step() -> anyho
     fra.run(STATUS, 0, "alive unknown").await?;
     get_map(&link, fra_ports.derp, Some(&report)).await?;
     fra.run(STATUS, 0, "alive current no").await?;
-    fra.run(STATUS, 0, "nothing gives Headscale a new map when a relay fails: run `causeway link --manage`").await?;
+    fra.run("causeway status -o json", 0, "nothing gives Headscale a new map when a relay fails: run `causeway link --manage`")
+        .await?;
     fra.run("causeway token ls | grep 'link .*:'", 0, "default").await?;
     fra.run("echo 'mode = \"plain\"' | causeway derpmap apply --dry-run -", 0, "--no-failover").await?;
     ensure!(!fra.run("echo '# defaults' | causeway derpmap apply --dry-run -", 0, "").await?.contains("--no-failover"));

@@ -52,9 +52,9 @@ fn every_command_logs_in_once_and_needs_no_forwarding() -> anyhow::Result<()> {
             }
 
             // With sudo on the server, the node itself sees only root.
-            laptop.run("USER=alice causeway node reload --ssh admin@fra", 0, "").await?;
+            laptop.run("USER=alice causeway cluster webhook --remove --ssh admin@fra", 0, "").await?;
             logged_in_once().await?;
-            let events = server.run("/usr/bin/causeway events | grep reload | tail -n 1")?;
+            let events = server.run("/usr/bin/causeway events | grep webhook | tail -n 1")?;
             ensure!(events.contains("(by uid 0 (claimed: \"alice@") && events.contains(" via ssh admin@fra\"))"), "{events}");
 
             let (mut console, printed) = laptop.start("causeway ui --ssh fra", "Ctrl-C").await?;

@@ -18,10 +18,19 @@ pub(crate) async fn wait_says(cluster: &Cluster, node: &str, command: &str, code
     Ok(said)
 }
 
+async fn interpose(cluster: &Cluster) -> anyhow::Result<MeshProxies> {
+    let proxies = MeshProxies::interpose(cluster).await?;
+    // This ends the connections from before the proxies.
+    for node in cluster.nodes() {
+        proxies.restart(cluster, &node.name).await?;
+    }
+    Ok(proxies)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mesh_that_connects_in_one_direction_carries_both() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, 2, &[]).await?;
-    let proxies = MeshProxies::interpose(&cluster).await?;
+    let proxies = interpose(&cluster).await?;
     for (dialler, target) in [("a-1", "a-2"), ("a-2", "a-1")] {
         proxies.block(dialler, target).await;
         let said = wait_says(&cluster, dialler, "status", 1, "the connections that it has dialled").await?;
@@ -42,7 +51,7 @@ async fn a_mesh_that_connects_in_one_direction_carries_both() -> anyhow::Result<
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_cut_off_says_what_it_cannot_see() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, 1, &["prober.enabled=false"]).await?;
-    let proxies = MeshProxies::interpose(&cluster).await?;
+    let proxies = interpose(&cluster).await?;
     let client = TestClient::connect(&cluster, "b-1").await?;
     let [connected, stranger] =
         [client.key(), NodePrivate::generate().public()].map(|key| format!("presence get {}", key.to_text()));

@@ -94,6 +94,7 @@ mod tests {
                 "ReloadConfiguration",
                 "KickTarget",
                 "ChangeTx3Certificates",
+                "ChangeWebhook",
             ];
             let wanted = if changes.contains(&method.name()) { Role::Operator } else { Role::Viewer };
             assert_eq!(role, Some(wanted), "{}", method.name());

@@ -7,7 +7,7 @@ use indexmap::IndexMap;
 use rustc_hash::FxBuildHasher;
 
 use super::codel::Codel;
-use super::waiting::{Parcel, Waiting};
+use super::waiting::{FLOW_OVERHEAD, Parcel, Waiting};
 
 /// The bytes that a flow may send per round: two full packets.
 const TURN_BYTES: isize = 3_000;
@@ -17,7 +17,7 @@ const ROOMY_FLOWS_MAX: usize = 64;
 
 /// The packets from one sender to one receiver.
 #[derive(Debug)]
-pub(super) struct Flow<P> {
+struct Flow<P> {
     /// Never empty.
     packets: VecDeque<Waiting<P>>,
     bytes: usize,
@@ -39,6 +39,7 @@ pub(super) struct Flows<P> {
 
 impl<P: Parcel> Flows<P> {
     pub(super) const fn new() -> Self {
+        const { assert!(size_of::<Flow<P>>() <= FLOW_OVERHEAD) };
         Self { flows: IndexMap::with_hasher(FxBuildHasher), turn: 0, by_size: BTreeSet::new(), len: 0 }
     }
 

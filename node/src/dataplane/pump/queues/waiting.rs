@@ -7,8 +7,10 @@ use std::time::Instant;
 use causeway_proto::key_hash::KeyHash;
 use causeway_proto::packet::{ClientPacket, Payload, RoutedPacket};
 
-use super::flows::Flow;
 use crate::dataplane::pump::buffers;
+
+/// The most memory that a flow needs beside its packets.
+pub(super) const FLOW_OVERHEAD: usize = 128;
 
 /// A packet that can be queued: a payload, and the header that its protocol or link needs.
 pub trait Parcel: Send {
@@ -81,7 +83,7 @@ impl<P: Parcel> Waiting<P> {
 
     /// Includes a flow, because each packet may be the only one of its sender.
     pub(super) fn copied_cost(packet: &P) -> usize {
-        Self::cost_of(packet) + size_of::<Flow<P>>()
+        Self::cost_of(packet) + FLOW_OVERHEAD
     }
 
     pub(super) fn uncopied_cost(packet: &P) -> usize {
