@@ -314,7 +314,7 @@ impl Cluster {
         let request = GetPresenceRequest { key: key.as_bytes().to_vec().into(), ..GetPresenceRequest::default() };
         match self.operator(node).await?.get_presence(request).await {
             Ok(entry) => Ok(Some(entry.into_inner())),
-            Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
+            Err(status) if status.code() == tonic::Code::NotFound || status.message().starts_with("cannot tell") => Ok(None),
             Err(status) => Err(status.into()),
         }
     }

@@ -14,7 +14,7 @@ import { Events } from "./views/events.js";
 import { Locked } from "./views/locked.js";
 import { NodeDetail } from "./views/node.js";
 import { Nodes } from "./views/nodes.js";
-import { Overview } from "./views/overview.js";
+import { NoVerdict, Overview } from "./views/overview.js";
 import { Path } from "./views/path.js";
 import { UsageView } from "./views/usage.js";
 
@@ -74,7 +74,7 @@ function Console() {
       ${
         fleet
           ? html`<${Boundary} key=${page}><${component} fleet=${fleet} params=${params} /><//>`
-          : html`<${Loaded} poll=${poll} />`
+          : html`${poll.error && html`<${NoVerdict} />`}<${Loaded} poll=${poll} />`
       }
     </main>
     <footer class="bottom">Read-only console · <a href="vendor/LICENSES.txt">Third-party licences</a></footer>

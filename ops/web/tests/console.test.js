@@ -406,7 +406,7 @@ step("without any node, every verdict is unknown, and the last data shows its ag
   await open("nodes", /Nodes/);
   await see(row("All nodes", "b-1"), /Unknown/);
   await open("", /Unknown/);
-  await see(page.locator("main"), /^Unknown .* causeway doctor from outside\.$/);
+  await see(page.locator("main"), /^Unknown .* causeway doctor from outside\. Nothing to show/);
   await assertAccessible();
 
   await causeway("dev", "start", "a-1", "--dir", FLEET_DIR);

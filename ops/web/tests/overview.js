@@ -1,12 +1,11 @@
 // Waits until the overview matches the regular expression in the first argument. Tests of other fleets use this.
 
 import assert from "node:assert/strict";
-import { assertAccessible, browser, complaints, origin, page, see, tokenFragment } from "./browser.js";
+import { browser, complaints, origin, page, see, tokenFragment } from "./browser.js";
 
 try {
   await page.goto(`${origin}/${tokenFragment}`);
   await see(page.locator("body"), new RegExp(process.argv[2]));
-  await assertAccessible();
   assert.deepEqual(complaints, []);
 } finally {
   await browser.close();

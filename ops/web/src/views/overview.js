@@ -53,13 +53,7 @@ const REGION_COLUMNS = [
 export function Overview({ fleet }) {
   const { health, nodes, notes, history } = fleet;
   if (health.state === "unknown") {
-    return html`<div class="verdict warning" role="status">
-      <${Icon} name="warning" />
-      <div>
-        <h1>Unknown</h1>
-        <p>The console gets no answer. Run <code>causeway status</code> on another node, or <code>causeway doctor</code> from outside.</p>
-      </div>
-    </div>`;
+    return html`<${NoVerdict} />`;
   }
   const regions = regionsOf(fleet);
   const states = Map.groupBy(nodes, verdictOf);
@@ -117,6 +111,16 @@ export function Overview({ fleet }) {
     ${health.map_links.length > 0 && html`<${MapLinks} fleet=${fleet} />`}
     <div class="charts">${CHARTS.map((chart) => html`<${Chart} ...${chart} samples=${history} note=${partial && `now ${partial}`} />`)}</div>
   `;
+}
+
+export function NoVerdict() {
+  return html`<div class="verdict warning" role="status">
+    <${Icon} name="warning" />
+    <div>
+      <h1>Unknown</h1>
+      <p>The console gets no answer. Run <code>causeway status</code> on another node, or <code>causeway doctor</code> from outside.</p>
+    </div>
+  </div>`;
 }
 
 /** @param {Pick<ViewProps, "fleet">} props */

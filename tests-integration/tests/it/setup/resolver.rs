@@ -42,7 +42,8 @@ fn both_programs_use_search_domains_and_servers_in_order_and_need_only_one_famil
         tasks.spawn(serve_dns(UdpSocket::bind((hub, 53)).await?));
         tasks.spawn(axum::serve(TcpListener::bind((hub, 8080)).await?, headscale).into_future());
 
-        let config = "name = 'fra-1'\nstandalone = true\ndata_dir = 'node/data'\nadmission.verify_url = 'http://hs:8080/verify'\n\
+        let config = "name = 'fra-1'\nstandalone = true\nregion = { id = 901, code = 'fra', name = 'fra' }\n\
+                      data_dir = 'node/data'\nadmission.verify_url = 'http://hs:8080/verify'\n\
                       admission.sources = ['verify_url']\nadmission.verify_url_plain = true\ntls.self_signed = true\n\
                       derp = { plain_http_listen = '0.0.0.0:80', plain_http_serves_derp = true }\n";
         fs::write(server.dir.path().join("node.toml"), format!("{config}advertise.host_name = '{ip}'\n"))?;

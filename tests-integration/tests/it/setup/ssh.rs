@@ -63,7 +63,7 @@ fn every_command_logs_in_once_and_needs_no_forwarding() -> anyhow::Result<()> {
             server.run(RESTART)?;
             laptop.until(&format!("curl -fsS -H 'Authorization: Bearer {token}' {base}api/fleet"), 0, "home-1").await?;
             if release == "true" {
-                crate::console::shows(&url, "Live via home-1 .* Healthy").await?;
+                crate::console::shows(&url, "Live via home-1 Healthy").await?;
             }
             console.kill().await?;
             logged_in_once().await?;
