@@ -38,25 +38,22 @@ fn both_programs_use_search_domains_and_servers_in_order_and_need_only_one_famil
     let (server, ip) = machine(network)?;
     fs::write(server.dir.path().join("etc/resolv.conf"), format!("search corp.test\nnameserver 127.0.0.9\nnameserver {hub}\n"))?;
     network.hub().run(async move || {
-        let (tasks, headscale) = (TaskTracker::new(), axum::Router::new().fallback(r#"{"Allow":true,"nodes":[]}"#));
+        let (tasks, headscale) = (TaskTracker::new(), axum::Router::new().fallback(r#"{"Allow":true}"#));
         tasks.spawn(serve_dns(UdpSocket::bind((hub, 53)).await?));
         tasks.spawn(axum::serve(TcpListener::bind((hub, 8080)).await?, headscale).into_future());
 
         let config = "name = 'fra-1'\nstandalone = true\nregion = { id = 901, code = 'fra', name = 'fra' }\n\
                       data_dir = 'node/data'\nadmission.verify_url = 'http://hs:8080/verify'\n\
-                      admission.sources = ['verify_url']\nadmission.verify_url_plain = true\ntls.self_signed = true\n\
-                      derp = { plain_http_listen = '0.0.0.0:80', plain_http_serves_derp = true }\n";
+                      admission.sources = ['verify_url']\nadmission.verify_url_plain = true\ntls.self_signed = true\n";
         fs::write(server.dir.path().join("node.toml"), format!("{config}advertise.host_name = '{ip}'\n"))?;
-        let (_node, _) = server.start("beside causewayd --config node.toml", "serving").await?;
-        wait_for("a login", DEADLINE, async || {
-            let key = NodePrivate::generate();
-            let builder = ClientBuilder::new(key.clone()).endpoint(Endpoint::at((ip, 80).into(), "fra").plain());
-            Ok(TestClient::connect_by(builder, "fra-1", key).await.ok())
-        })
-        .await?;
+        let (_node, printed) = server.start("beside causewayd --config node.toml", "serving").await?;
+        let pin = printed.split('"').find(|text| text.starts_with("sha256-raw:")).context("no pin")?;
+        let key = NodePrivate::generate();
+        let builder = ClientBuilder::new(key.clone()).endpoint(Endpoint::at((ip, 443).into(), &ip.to_string()).cert_name(pin));
+        let log = || fs::read_to_string(server.dir.path().join("log")).unwrap_or_default();
+        TestClient::connect_by(builder, "fra-1", key).await.with_context(log)?;
 
-        let sync = "HEADSCALE_API_KEY=key beside causeway derpmap sync --no-verify --headscale map.yaml --names";
-        server.until(&format!("{sync} http://hs:8080"), 0, "pushed the names").await?;
-        server.run(&format!("! {sync} http://other:8080"), 0, "DNS").await.map(drop)
+        server.run("beside causeway doctor hs:8080 | tr -s ' '", 0, &format!("dns ok {hub}")).await?;
+        server.run("beside causeway doctor other:8080", 1, "DNS").await.map(drop)
     })
 }

@@ -33,8 +33,9 @@ async fn a_mesh_that_connects_in_one_direction_carries_both() -> anyhow::Result<
     let proxies = interpose(&cluster).await?;
     for (dialler, target) in [("a-1", "a-2"), ("a-2", "a-1")] {
         proxies.block(dialler, target).await;
-        let said = wait_says(&cluster, dialler, "status", 1, "the connections that it has dialled").await?;
-        ensure!(said.contains("2 of 2 relays"), "{said}");
+        for part in ["the connections that it has dialled", "2 of 2 relays. A mesh link is down"] {
+            wait_says(&cluster, dialler, "status", 1, part).await?;
+        }
         wait_says(&cluster, target, "status", 1, &format!("`{dialler}`")).await?;
         let (mut near, mut far) = (TestClient::connect(&cluster, dialler).await?, TestClient::connect(&cluster, target).await?);
         cluster.wait_route(dialler, far.key()).await?;
