@@ -146,7 +146,9 @@ async fn a_node_that_serves_without_the_mesh_is_not_taken_for_dead() -> anyhow::
     })
     .await?;
 
+    // Only a refused connection shows a pair that the other node is down.
     cluster.kill("b-1").await?;
+    drop(proxies);
     let status = wait_printed(&cluster, "a-1", &["status"], "unreachable 0 no").await?;
     ensure!(status.contains("start it"), "{status}");
     wait_trace(&cluster, &["a-1"], [phone.key(), laptop.key()], &["not delivered: the sender is not connected"]).await?;
