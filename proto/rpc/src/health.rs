@@ -1,5 +1,5 @@
 //! The types of the health report. Nodes judge, in `causeway_control`'s verdict, and all other code reads the result through this
-//! module. The released schema carries some states as strings, and one that this release does not know is never taken for good.
+//! module. The released schema carries some states as strings, and one that this release does not know never counts as healthy.
 
 use causeway_proto::checks::{Code, Severity};
 use strum::{EnumString, IntoStaticStr};

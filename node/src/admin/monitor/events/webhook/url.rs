@@ -1,4 +1,4 @@
-//! The URL of the webhook. Whoever knows it can post, so only its host is ever shown.
+//! The URL of the webhook. It is a credential, so only its host is ever shown.
 
 use std::fmt;
 use std::net::IpAddr;
