@@ -73,10 +73,9 @@ async fn maintenance_is_no_failure_and_the_events_outlive_every_node() -> anyhow
     }
     wait_event(&cluster, "c-1", ["cleared", "node_unreachable", "b-1"]).await?;
     let after = wait_event(&cluster, "c-1", ["raised", "usage_lost", "c-1"]).await?;
-    ensure!(
-        after.iter().any(|event| event.kind == "cleared" && event.code == "node_unreachable" && event.message.contains("node `")),
-        "{after:#?}"
-    );
+    // The second is for a node that still has another failure.
+    let messages = ["node `b-1` is reachable again", "no longer the case at node `b-1`: a node is down or cannot be dialled"];
+    ensure!(after.iter().any(|event| messages.contains(&&*event.message)), "{after:#?}");
     ensure!(before.iter().all(|event| after.contains(event)), "{before:#?}\n{after:#?}");
     ensure!(after.iter().filter(|event| event.code == "drain_node").count() == 1, "{after:#?}");
     let expected = Expected::default().line("failed to read the event log").line("usage_lost");
