@@ -10,7 +10,6 @@ use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use causeway_proto::id::NodeId;
-use parking_lot::Mutex;
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -24,7 +23,7 @@ use tokio::sync::watch;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector, TlsStream};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use super::certificate::{MESH_SERVER_NAME, MintedCertificate, ServerIdentity, mint_for_operator_port};
+use super::certificate::{Cached, MESH_SERVER_NAME, mint_for_mesh, mint_for_operator_port};
 use super::sources::Sources;
 use super::{FleetCa, FleetTrust, NodeKey, PeerIdentity};
 use crate::base::platform::{self, ByteStream};
@@ -114,7 +113,10 @@ struct InForce {
     trust: FleetTrust,
     server_verifier: Arc<WebPkiServerVerifier>,
     client_verifier: Arc<dyn ClientCertVerifier>,
-    certificate: Mutex<MintedCertificate>,
+    certificate: Cached<CertificateDer<'static>>,
+    /// The operator port's certificates: with an Ed25519 signature, and with a P-256 one.
+    operator_port: [Cached<Arc<CertifiedKey>>; 2],
+    ecdsa_ca: OnceLock<CertificateDer<'static>>,
 }
 
 /// The state that decides which peers' connections may stay open.
@@ -128,7 +130,7 @@ struct Members {
 }
 
 impl InForce {
-    fn new(trust: FleetTrust, key: &NodeKey, provider: &Arc<CryptoProvider>) -> Self {
+    fn new(trust: FleetTrust, provider: &Arc<CryptoProvider>) -> Self {
         let mut roots = RootCertStore::empty();
         for ca in trust.authorities() {
             roots.add(ca.certificate().clone()).expect("a derived authority is a valid root");
@@ -139,17 +141,12 @@ impl InForce {
             .expect("there is at least one root");
         let client_verifier =
             WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider)).build().expect("there is at least one root");
-        let certificate = Mutex::new(MintedCertificate::mint(&trust.current, key, SystemTime::now()));
-        Self { trust, server_verifier, client_verifier, certificate }
+        let (certificate, operator_port, ecdsa_ca) = (Cached::new(), [Cached::new(), Cached::new()], OnceLock::new());
+        Self { trust, server_verifier, client_verifier, certificate, operator_port, ecdsa_ca }
     }
 
     fn certificate(&self, key: &NodeKey) -> CertificateDer<'static> {
-        let now = SystemTime::now();
-        let mut certificate = self.certificate.lock();
-        if certificate.is_stale(now) {
-            *certificate = MintedCertificate::mint(&self.trust.current, key, now);
-        }
-        certificate.der.clone()
+        self.certificate.get(SystemTime::now(), |now| mint_for_mesh(&self.trust.current, key, now))
     }
 }
 
@@ -165,7 +162,7 @@ impl MeshTls {
         // keys.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
         let provider = Arc::new(provider);
-        let in_force = ArcSwap::from_pointee(InForce::new(trust, &key, &provider));
+        let in_force = ArcSwap::from_pointee(InForce::new(trust, &provider));
         let signer =
             provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8())).expect("a node key is an Ed25519 key");
         Self { key, signer, provider, in_force, members: watch::Sender::default(), sources: Sources::default() }
@@ -175,7 +172,7 @@ impl MeshTls {
     /// new keys.
     pub(crate) fn set_trust(&self, trust: FleetTrust) {
         let counts: BTreeSet<String> = trust.authorities().map(|ca| ca.fingerprint().to_owned()).collect();
-        self.in_force.store(Arc::new(InForce::new(trust, &self.key, &self.provider)));
+        self.in_force.store(Arc::new(InForce::new(trust, &self.provider)));
         self.members.send_modify(|members| {
             members.proven.values_mut().for_each(|keys| keys.retain(|key| counts.contains(key)));
             members.outdated = members.proven.extract_if(.., |_, keys| keys.is_empty()).map(|(node, _)| node).collect();
@@ -189,7 +186,7 @@ impl MeshTls {
 
     /// Tests whether `node` accepts a certificate from `authority`, by connecting to it with one.
     pub(crate) async fn is_taken_by(&self, node: NodeId, addr: &str, authority: &FleetCa) -> bool {
-        let certificate = MintedCertificate::mint(authority, &self.key, SystemTime::now()).der;
+        let certificate = mint_for_mesh(authority, &self.key, SystemTime::now());
         let dialled = async {
             let socket = platform::connect(addr).await?;
             let (mut stream, _) = self.shake(socket, Some(node), Alpn::GRPC, certificate).await?;
@@ -220,13 +217,16 @@ impl MeshTls {
     /// As [`Self::ca_certificate`], for TLS libraries that refuse Ed25519.
     #[must_use]
     pub fn ecdsa_ca_certificate(&self) -> CertificateDer<'static> {
-        self.in_force.load().trust.current.ecdsa().1
+        let in_force = self.in_force.load();
+        in_force.ecdsa_ca.get_or_init(|| in_force.trust.current.ecdsa().1).clone()
     }
 
-    /// A new certificate chain and key for the operator port, under the current fleet CA. That takes less time than a handshake.
+    /// The certificate chain and key of the operator port, under the current fleet CA.
     #[must_use]
-    pub fn server_certificate(&self, ecdsa_only: bool) -> ServerIdentity {
-        mint_for_operator_port(&self.in_force.load().trust.current, self.key.node_id(), ecdsa_only, SystemTime::now())
+    pub fn server_certificate(&self, ecdsa_only: bool) -> Arc<CertifiedKey> {
+        let in_force = self.in_force.load();
+        let mint = |now| mint_for_operator_port(&in_force.trust.current, self.key.node_id(), ecdsa_only, now);
+        in_force.operator_port[usize::from(ecdsa_only)].get(SystemTime::now(), mint)
     }
 
     /// Replaces the set of nodes that are refused although they hold the mesh key.

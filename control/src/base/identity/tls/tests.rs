@@ -131,11 +131,15 @@ async fn a_peer_that_says_nothing_or_nonsense_is_let_go() {
 async fn a_certificate_of_the_fleet_for_another_key_does_not_pass_as_a_node() {
     let key = MeshKey::generate();
     let ca = FleetCa::derive(&key);
-    let minted = MintedCertificate::mint(&ca, &NodeKey::from_seed(&[3; 32]), SystemTime::now());
-    assert_eq!(identity_of(&minted.der), Some(NodeKey::from_seed(&[3; 32]).identity()));
+    let minted = mint_for_mesh(&ca, &NodeKey::from_seed(&[3; 32]), SystemTime::now());
+    assert_eq!(identity_of(&minted), Some(NodeKey::from_seed(&[3; 32]).identity()));
     assert_eq!(identity_of(ca.certificate()), None);
-    assert!(!minted.is_stale(SystemTime::now()));
-    assert!(minted.is_stale(SystemTime::now() + Duration::from_secs(25 * 3600)));
+}
+
+#[test]
+fn a_certificate_is_reissued_after_a_day_and_when_the_clock_goes_back() {
+    let (cached, at) = (Cached::new(), |hours| SystemTime::UNIX_EPOCH + Duration::from_hours(hours));
+    assert_eq!([1, 25, 26, 27, 2].map(|hours| cached.get(at(hours), |now| now)), [1, 1, 26, 26, 2].map(at));
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ use causeway_control::identity::Role;
 use causeway_control::{MeshTls, Status as ControlStatus};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, NoServerSessionStorage};
+use rustls::sign::SingleCertAndKey;
 use rustls::{ServerConfig, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -117,10 +118,11 @@ impl OperatorPort {
     /// Builds the TLS 1.3 configuration for one connection, because the node's certificate and the operator CAs may have changed
     /// since the last one.
     fn tls_config(&self, verifier: Arc<dyn ClientCertVerifier>, ecdsa_only: bool) -> Result<ServerConfig, rustls::Error> {
-        let (chain, key) = self.tls.server_certificate(ecdsa_only);
+        let certificate = Arc::new(SingleCertAndKey::from(self.tls.server_certificate(ecdsa_only)));
         let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, key))?;
+            .with_protocol_versions(&[&rustls::version::TLS13])?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(certificate);
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
