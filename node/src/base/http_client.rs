@@ -41,13 +41,8 @@ const POOLED_USER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How a request reaches its server.
 #[derive(Clone)]
 pub(crate) enum Transport {
-    /// Over TCP, to the host of the URL.
-    Tcp {
-        /// The TLS configuration for `https` URLs.
-        tls: Arc<ClientConfig>,
-    },
-    /// Over TCP, for `http` URLs only.
-    PlainTcp,
+    /// Over TCP, to the host of the URL. An `https` URL needs the TLS configuration.
+    Tcp(Option<Arc<ClientConfig>>),
     /// Over this Unix socket, to a local daemon.
     Unix(PathBuf),
 }
@@ -158,8 +153,7 @@ impl Service<Uri> for Connector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let tls = match self.transport.clone() {
             Transport::Unix(path) => return Box::pin(async move { Ok(Stream::new(UnixStream::connect(path).await?)) }),
-            Transport::Tcp { tls } => Some(tls).filter(|_| uri.scheme_str() == Some("https")),
-            Transport::PlainTcp => None,
+            Transport::Tcp(tls) => tls.filter(|_| uri.scheme_str() == Some("https")),
         };
         let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
         let (port, user_timeout) = (uri.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 }), self.user_timeout);

@@ -47,8 +47,7 @@ impl Collector {
     /// Builds the span exporter, which connects at its first export. Must be called within a Tokio runtime.
     pub(super) fn exporter(self) -> Result<SpanExporter, ExporterBuildError> {
         let Self { endpoint, headers, tls } = self;
-        let transport = tls.map_or(Transport::PlainTcp, |tls| Transport::Tcp { tls });
-        let channel = endpoint.connect_with_connector_lazy(Connector::new(transport));
+        let channel = endpoint.connect_with_connector_lazy(Connector::new(Transport::Tcp(tls)));
         // `opentelemetry-otlp` reads the same headers from the environment, but does not mark them as sensitive. Overwrite them
         // with our copies, which are marked, so that their values are never printed.
         let set_headers = move |mut request: tonic::Request<()>| {

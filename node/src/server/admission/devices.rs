@@ -177,7 +177,7 @@ impl Device {
 impl Devices {
     /// Creates the source. It knows no device until [`Self::keep_fetching`] runs.
     pub(super) fn new(api: DeviceApi, lifetimes: Lifetimes, stored: SourceAnswers, runtime: Handle, tasks: Tasks) -> Self {
-        let client = HttpClient::new(Transport::Tcp { tls: Arc::clone(&api.tls) }, runtime, tasks);
+        let client = HttpClient::new(Transport::Tcp(Some(Arc::clone(&api.tls))), runtime, tasks);
         let (roster, valid_at, fetched, fetching_since, is_rate_limited, wanted) = Default::default();
         Self {
             api,

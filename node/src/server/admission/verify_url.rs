@@ -45,7 +45,7 @@ impl VerifyUrl {
         Self {
             url,
             fail_open,
-            client: HttpClient::new(Transport::Tcp { tls }, runtime, tasks),
+            client: HttpClient::new(Transport::Tcp(Some(tls)), runtime, tasks),
             is_forbidding: AtomicBool::new(false),
             conforms: AtomicBool::new(false),
             retry_after: RetryAfter::up_to(RETRY_AFTER_MAX),

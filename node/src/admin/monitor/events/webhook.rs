@@ -88,10 +88,8 @@ impl Webhook {
 
     async fn deliver(&self, url: &WebhookUrl, body: String) -> Result<(), String> {
         let post = async {
-            let transport = match url.uri().scheme_str() {
-                Some("http") => Transport::PlainTcp,
-                _ => Transport::Tcp { tls: Trust::system().map_err(|error| error.to_string())?.client_config() },
-            };
+            let trust = (url.uri().scheme_str() != Some("http")).then(Trust::system).transpose();
+            let transport = Transport::Tcp(trust.map_err(|error| error.to_string())?.map(|trust| trust.client_config()));
             let request = Request::post(url.uri()).header(header::CONTENT_TYPE, "application/json");
             let request =
                 request.header(header::USER_AGENT, "causeway").body(Full::from(body)).map_err(|error| error.to_string())?;

@@ -41,7 +41,7 @@ pub(super) struct Https {
 impl Https {
     /// Verifies the server with `config`. Connections run as tasks on the caller's runtime.
     pub(super) fn new(config: Arc<ClientConfig>, tasks: &Tasks, retry_pause: RetryAfter) -> Self {
-        Self { client: HttpClient::new(Transport::Tcp { tls: config }, Handle::current(), tasks.clone()), retry_pause }
+        Self { client: HttpClient::new(Transport::Tcp(Some(config)), Handle::current(), tasks.clone()), retry_pause }
     }
 
     async fn exchange(self, request: Request<BodyWrapper<Bytes>>) -> Result<Response<Full<Bytes>>, BoxError> {
