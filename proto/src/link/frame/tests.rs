@@ -3,6 +3,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use super::encode::put_header;
 use super::*;
 use crate::testing::{decode_pieces, link_frame, packet, with_cuts};
 
