@@ -74,7 +74,7 @@ impl Fleet {
             };
             let unreachable = match reach {
                 Reach::Direct => self.unreachable_from(entry, &link_failures, other_address),
-                _ => Some(self.unreachable(entry, reach, &group, is_leased, other_address)),
+                _ => Some(self.unreachable(entry, reach, &group, is_leased, &link_failures, other_address)),
             };
             let is_running = reach == Reach::Direct || (reach > Reach::Down && self.still_reports(node));
             let (absence, link) = if is_running { (self.not_synced(entry, &group), unreachable) } else { (unreachable, None) };
@@ -235,7 +235,15 @@ impl Fleet {
         all
     }
 
-    fn unreachable(&self, node: &NodeEntry, reach: Reach, group: &Group, is_leased: bool, other_address: Option<&str>) -> Fault {
+    fn unreachable(
+        &self,
+        node: &NodeEntry,
+        reach: Reach,
+        group: &Group,
+        is_leased: bool,
+        failures: &[(NodeId, DialFailure)],
+        other_address: Option<&str>,
+    ) -> Fault {
         let (id, address, nodes) = (node.id(), &node.record.mesh_addr, self.directory.nodes());
         let role = if group.voters.contains(&id) { "(a voter) " } else { "" };
         let failure = self.dial_failure(id);
@@ -269,10 +277,11 @@ impl Fleet {
             None if reach == Reach::Undialable => match other_address {
                 Some(source) => moved(node, source),
                 None => {
-                    let effect = if self.has_reverse_link(id) {
-                        "and packets to it use the connections that it has dialled"
-                    } else {
-                        "but its clients get no packets from here"
+                    let unlinked = failures.iter().filter(|(peer, failure)| !failure.has_reverse_link && *peer != self.own.id());
+                    let effect = match &Vec::from_iter(unlinked.map(|(peer, _)| *peer))[..] {
+                        _ if !self.has_reverse_link(id) => "but its clients get no packets from here".to_owned(),
+                        [] => "and packets to it use the connections that it has dialled".to_owned(),
+                        peers => format!("and gets packets from here, but has no connection with {}", self.names_of(peers)),
                     };
                     let is_own_fault = nodes.len() > 2 && nodes.others().all(|other| !self.view.hears(other.id()));
                     let suspect = if is_own_fault {

@@ -52,7 +52,9 @@ pub(crate) fn start(mesh: Arc<Mesh>, policy: Arc<Enforcer>, probes: Probes, node
             report_admission(&status);
             let mut before = std::mem::take(&mut links);
             let all = mesh.status();
-            let reversed = all.iter().filter(|link| link.up && link.stripes_up == 0).map(|link| link.node).collect();
+            // An idle connection notices a block later than the watch stream does.
+            let reversed = all.iter().filter(|link| link.is_reverse_up && (link.stripes_up == 0 || !view.hears(link.node)));
+            let reversed = reversed.map(|link| link.node).collect();
             for link in all.into_iter().filter(|link| view.hears(link.node)) {
                 let damping = links.entry(link.node).or_insert(before.remove(&link.node).unwrap_or_default());
                 damping.sample(link.stripes_up > 0);

@@ -119,11 +119,12 @@ impl MeshLink {
         self.stripes.iter().filter_map(|slot| slot.0.load_full())
     }
 
-    pub(super) fn status(&self, up: bool) -> LinkStatus {
+    pub(super) fn status(&self, is_reverse_up: bool) -> LinkStatus {
         let round_trip_us = self.dialled().map(|stripe| stripe.round_trip_us.load(Ordering::Relaxed)).find(|us| *us > 0);
         LinkStatus {
             node: self.node,
-            up,
+            up: is_reverse_up || self.is_up(),
+            is_reverse_up,
             stripes_up: self.dialled().filter(|stripe| stripe.is_up()).count(),
             stripes: self.stripes.len(),
             round_trip: round_trip_us.map(Duration::from_micros),

@@ -95,6 +95,8 @@ pub(crate) struct LinkStatus {
     pub node: NodeId,
     /// Packets can be sent, on connections that either node dialled.
     pub up: bool,
+    /// Packets can be sent on a connection that the other node dialled.
+    pub is_reverse_up: bool,
     /// The number of connections that this node dialled and that are up.
     pub stripes_up: usize,
     /// The configured number of connections.
@@ -137,7 +139,9 @@ impl Mesh {
     /// The state of each link, ordered by node ID.
     #[must_use]
     pub(crate) fn status(&self) -> Vec<LinkStatus> {
-        let mut status: Vec<LinkStatus> = self.links.load().values().map(|link| link.status(self.is_up(link.node))).collect();
+        let duplex = self.duplex.load();
+        let is_reverse_up = |node| duplex.get(&node).into_iter().flatten().any(|stripe| stripe.is_up());
+        let mut status: Vec<LinkStatus> = self.links.load().values().map(|link| link.status(is_reverse_up(link.node))).collect();
         status.sort_unstable_by_key(|link| link.node);
         status
     }
