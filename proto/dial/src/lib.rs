@@ -109,6 +109,12 @@ fn describe(errors: Vec<(SocketAddr, io::Error)>) -> io::Error {
             let kind = if ipv6.kind() == io::ErrorKind::ConnectionRefused { ipv6.kind() } else { ipv4.kind() };
             io::Error::new(kind, format!("IPv4: {ipv4}; IPv6: {ipv6}"))
         }
+        // On a machine without IPv6, this is how a failed A query shows.
+        (None, Some((_, error)))
+            if matches!(error.kind(), io::ErrorKind::NetworkUnreachable | io::ErrorKind::AddrNotAvailable) =>
+        {
+            io::Error::new(error.kind(), format!("IPv6: {error}; IPv4: no address, so check the A record in DNS"))
+        }
         (Some((_, error)), None) | (None, Some((_, error))) => error,
         (None, None) => io::Error::new(io::ErrorKind::NotFound, "the name has no address"),
     }
@@ -156,5 +162,6 @@ mod tests {
             (error.kind(), &*error.to_string()),
             (io::ErrorKind::ConnectionRefused, "IPv4: timed out; IPv6: connection refused")
         );
+        assert!(describe(vec![failure("[::1]:1", io::ErrorKind::NetworkUnreachable)]).to_string().contains("A record in DNS"));
     }
 }
