@@ -106,7 +106,8 @@ impl Instance {
     pub(super) fn outage(&self) -> Option<Outage> {
         let failure = || match self.watched.borrow_watched().running_state.clone() {
             Err(Fatal::Panicked) => Some("its task panicked".to_owned()),
-            Err(fatal) => Some(fatal.to_string()),
+            // openraft puts the entry's ID and the error's type before the cause.
+            Err(fatal) => fatal.to_string().rsplit("::Error: ").next().map(str::to_owned),
             Ok(()) => self.has_ended().then(|| "its task panicked".to_owned()),
         };
         self.replaced_because.lock().clone().or_else(|| failure().map(Outage::new))
