@@ -91,7 +91,7 @@ impl Fleet {
             // If no peer can dial this node, it counts itself as undialable too, unless that could take its whole region out of
             // the DERP map.
             let is_undialable = node == self.own.id() && loses_packets && link.is_some() && !self.is_dialled_by_any(&nodes);
-            let facts = self.latest_relay_facts(node);
+            let facts = self.relay_facts_of(node).unwrap_or_default();
             let works_for_clients = facts.hears_clients && self.reports.reached_by_links.lock().contains_key(name);
             Evidence {
                 node,
@@ -137,12 +137,8 @@ impl Fleet {
     }
 
     /// The relay facts that `node` last reported. They are kept when the mesh link to it breaks.
-    fn latest_relay_facts(&self, node: NodeId) -> RelayFacts {
-        if node == self.own.id() {
-            self.reports.relay.lock().clone()
-        } else {
-            self.reports.last_relay_facts(node).unwrap_or_default()
-        }
+    pub(crate) fn relay_facts_of(&self, node: NodeId) -> Option<RelayFacts> {
+        if node == self.own.id() { Some(self.reports.relay.lock().clone()) } else { self.reports.last_relay_facts(node) }
     }
 
     /// The latest login at `node` since this node began failing to dial it: its own, or that of `causeway link`.
@@ -345,7 +341,8 @@ impl Fleet {
         } else if !self.has_been_tried(id) {
             "has not reported its health yet"
         } else if self.admission_of(id) == Admission::Pending {
-            "has had no answer from an admission source yet"
+            "has had no answer from an admission source yet: check that the source, such as Headscale, runs (`causeway status` \
+             names it once it counts as down)"
         } else {
             return None;
         };

@@ -104,20 +104,15 @@ async fn ask(node: &Asked, expected: usize) -> anyhow::Result<Summary> {
 fn problems(cluster: &v1::ClusterStatus, status: &v1::NodeStatus, expected: usize) -> Vec<String> {
     let mut problems = cluster.problems.clone();
     problems.extend(status.not_ready_because.iter().cloned());
-    if cluster.leader == 0 {
-        problems.push("no leader is known".to_owned());
-    }
-    if cluster.nodes.len() < expected {
-        problems.push(format!("{} of {expected} nodes have joined", cluster.nodes.len()));
+    let joined = cluster.nodes.len().min(status.peers.len() + 1);
+    if joined < expected {
+        problems.push(format!("{joined} of {expected} nodes have joined"));
     }
     for peer in &status.peers {
         if !peer.watch_live || !peer.link_up {
             let missing = if peer.watch_live { "packet link" } else { "watch stream" };
             problems.push(format!("no {missing} to {} yet", peer.name));
         }
-    }
-    if status.peers.len() + 1 < expected {
-        problems.push(format!("{} of {} peers are known", status.peers.len(), expected - 1));
     }
     if problems.is_empty() && !(cluster.healthy && status.ready) {
         problems.push("not healthy, but no reason was reported".to_owned());
@@ -139,7 +134,6 @@ mod tests {
             v1::NodeStatus { ready: true, peers: vec![peer("b", true, true), peer("c", true, true)], ..Default::default() };
         assert!(problems(&cluster, &status, 3).is_empty());
         assert!(problems(&v1::ClusterStatus { healthy: false, ..cluster.clone() }, &status, 3)[0].contains("not healthy"));
-        assert!(problems(&v1::ClusterStatus { leader: 0, ..cluster.clone() }, &status, 3)[0].contains("leader"));
         assert!(problems(&cluster, &status, 4).iter().any(|problem| problem.contains("3 of 4")));
         let cut = v1::NodeStatus { peers: vec![peer("b", false, true), peer("c", true, false)], ..status };
         assert_eq!(problems(&cluster, &cut, 3), ["no watch stream to b yet", "no packet link to c yet"]);

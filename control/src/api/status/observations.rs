@@ -129,7 +129,7 @@ impl Status {
     /// none.
     #[must_use]
     pub fn relay_facts_of(&self, node: NodeId) -> Option<RelayFacts> {
-        if node == self.own() { Some(self.fleet.reports.relay.lock().clone()) } else { self.fleet.reports.last_relay_facts(node) }
+        self.fleet.relay_facts_of(node)
     }
 
     /// Whether some prober cannot log in at this node, so that [`Self::record_login`] has an effect.

@@ -23,66 +23,39 @@ const RESTART_DELAY: Duration = Duration::from_secs(15);
 /// at different times.
 const START_DELAY: Duration = Duration::from_secs(30);
 
-/// An absence, and how long it must last to be logged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Absence {
-    is_planned: bool,
-    delay: Duration,
-}
-
-/// What to log.
-#[derive(Debug, PartialEq, Eq)]
-enum Change {
+/// Ordered from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    #[default]
+    Present,
     Planned,
     Lost,
-    Ended { seconds: u64 },
-}
-
-#[derive(Debug)]
-struct Outage {
-    began: Instant,
-    absence: Absence,
-    /// When `absence` last changed.
-    changed: Instant,
-    is_logged: bool,
-    has_warned: bool,
 }
 
 /// Tracks the outages of one peer, or of the quorum.
 #[derive(Debug, Default)]
 struct Tracker {
     has_been_present: bool,
-    outage: Option<Outage>,
+    began: Option<Instant>,
+    /// The arguments of the last observation, and since when they have been the same.
+    last: Option<((State, Duration), Instant)>,
+    /// The worst state of this outage that has been logged.
+    logged: State,
 }
 
 impl Tracker {
-    /// Records the current state, and returns the change to log, if any. A planned absence can still become a loss, for example
-    /// when a maintenance lease expires.
-    fn observe(&mut self, absence: Option<Absence>, now: Instant) -> Option<Change> {
-        let Some(absence) = absence else {
-            self.has_been_present = true;
-            let outage = self.outage.take().filter(|outage| outage.is_logged)?;
-            return Some(Change::Ended { seconds: (now - outage.began).as_secs() });
-        };
-        let outage = self.outage.get_or_insert(Outage { began: now, absence, changed: now, is_logged: false, has_warned: false });
-        if outage.absence != absence {
-            (outage.absence, outage.changed) = (absence, now);
+    /// Returns the outage's length in seconds if `state` is to be logged. An absence must first last for `delay`.
+    fn observe(&mut self, state: State, delay: Duration, now: Instant) -> Option<u64> {
+        let seconds = (now - *self.began.get_or_insert(now)).as_secs();
+        if state == State::Present {
+            let ended = std::mem::replace(self, Self { has_been_present: true, ..Self::default() });
+            return (ended.logged > state).then_some(seconds);
         }
-        let delay = if self.has_been_present { absence.delay } else { START_DELAY };
-        let is_news = if absence.is_planned { !outage.is_logged } else { !outage.has_warned };
-        if !is_news || now - outage.changed < delay {
-            return None;
-        }
-        (outage.is_logged, outage.has_warned) = (true, !absence.is_planned);
-        Some(if absence.is_planned { Change::Planned } else { Change::Lost })
+        self.last.take_if(|(last, _)| *last != (state, delay));
+        let (_, since) = *self.last.get_or_insert(((state, delay), now));
+        let is_due = state > self.logged && now - since >= if self.has_been_present { delay } else { START_DELAY };
+        is_due.then_some(seconds).inspect(|_| self.logged = state)
     }
-}
-
-#[derive(Debug, Default)]
-struct Peer {
-    /// The peer's name, which is needed to log that it has left the fleet.
-    name: String,
-    tracker: Tracker,
 }
 
 /// Logs outages until `cancel` fires or this node begins to shut down.
@@ -104,69 +77,57 @@ impl Status {
         self.fleet.usability.of(node).is_stopping && !self.fleet.still_reports(node)
     }
 
-    fn log_peers(&self, peers: &mut BTreeMap<NodeId, Peer>, now: Instant) {
+    /// `peers` has each node's name, which is needed to log that it has left the fleet.
+    fn log_peers(&self, peers: &mut BTreeMap<NodeId, (String, Tracker)>, now: Instant) {
         let nodes = self.fleet.directory.nodes();
-        for (id, mut peer) in peers.extract_if(.., |id, _| nodes.get(*id).is_none()) {
-            if peer.tracker.observe(None, now).is_some() {
-                tracing::info!(
-                    peer = peer.name, %id, "an absent peer is no longer in the fleet"
-                );
+        for (id, (peer, tracker)) in peers.extract_if(.., |id, _| nodes.get(*id).is_none()) {
+            if tracker.logged > State::Present {
+                tracing::info!(peer, %id, "an absent peer is no longer in the fleet");
             }
         }
         for node in nodes.others().filter(|node| node.admitted) {
-            let (id, name) = (node.id(), &node.record.name);
-            let peer = peers.entry(id).or_default();
-            peer.name.clone_from(name);
-            let absence = (self.fleet.reach(id) != Reach::Direct).then(|| Absence {
-                is_planned: self.has_shut_down(id) || self.fleet.leases().contains_key(&id),
-                delay: PEER_DELAY,
-            });
-            match peer.tracker.observe(absence, now) {
-                Some(Change::Planned) => tracing::info!(
-                    peer = name, %id, "a peer has shut down or is in maintenance"
-                ),
-                Some(Change::Lost) => {
+            let (id, peer) = (node.id(), &node.record.name);
+            let state = match self.fleet.reach(id) {
+                Reach::Direct => State::Present,
+                _ if self.has_shut_down(id) || self.fleet.leases().contains_key(&id) => State::Planned,
+                _ => State::Lost,
+            };
+            let (_, tracker) = peers.entry(id).or_insert_with(|| (peer.clone(), Tracker::default()));
+            let Some(seconds) = tracker.observe(state, PEER_DELAY, now) else { continue };
+            match state {
+                State::Present => tracing::info!(peer, %id, seconds, "a peer is reachable again"),
+                State::Planned => tracing::info!(peer, %id, "a peer has shut down or is in maintenance"),
+                State::Lost => {
                     let (region, address) = (node.region_code(), &node.record.mesh_addr);
                     let error = self.fleet.dial_failure(id).map(|(error, _)| error.to_string());
                     let transit = self.fleet.view.transits(id).first().and_then(|transit| nodes.get(*transit));
                     let reachable_via = transit.map(|transit| transit.record.name.as_str());
-                    tracing::warn!(
-                        peer = name, %id, region, address, error, reachable_via, "lost a peer: it is unreachable"
-                    );
+                    tracing::warn!(peer, %id, region, address, error, reachable_via, "lost a peer: it is unreachable");
                 }
-                Some(Change::Ended { seconds }) => tracing::info!(
-                    peer = name, %id, seconds, "a peer is reachable again"
-                ),
-                None => {}
             }
         }
     }
 
     fn log_quorum(&self, tracker: &mut Tracker, now: Instant) {
         let seen = self.group();
-        if seen.quorum {
-            if let Some(Change::Ended { seconds }) = tracker.observe(None, now) {
+        // There is no finding either while this node is in no fleet, or after its Raft has stopped, which is logged elsewhere.
+        let Some(finding) = self.quorum_problem(&seen) else {
+            if let Some(seconds) = seen.quorum.then(|| tracker.observe(State::Present, Duration::ZERO, now)).flatten() {
                 let leader = seen.leader.map(|leader| self.fleet.name_of(leader));
                 tracing::info!(leader, seconds, "this node sees a Raft quorum again");
             }
             return;
-        }
-        // There is no finding while this node is in no fleet, or after its Raft has stopped, which is logged elsewhere.
-        let Some(finding) = self.quorum_problem(&seen) else { return };
-        let stopped: Vec<NodeId> = seen.unreachable.iter().copied().filter(|voter| self.has_shut_down(*voter)).collect();
-        let awaits_restart = !stopped.is_empty()
-            && seen.group.tally(|voter| stopped.contains(&voter) || !seen.unreachable.contains(&voter)).is_majority();
-        let absence = Absence {
-            is_planned: finding.code == Code::NodeMaintenance,
-            delay: if awaits_restart { RESTART_DELAY } else { QUORUM_DELAY },
         };
-        match tracker.observe(Some(absence), now) {
-            Some(Change::Planned) => tracing::info!("{}", finding.message),
-            Some(Change::Lost) => {
+        let awaits_restart = seen.unreachable.iter().any(|voter| self.has_shut_down(*voter))
+            && seen.group.tally(|voter| self.has_shut_down(voter) || !seen.unreachable.contains(&voter)).is_majority();
+        let state = if finding.code == Code::NodeMaintenance { State::Planned } else { State::Lost };
+        match tracker.observe(state, if awaits_restart { RESTART_DELAY } else { QUORUM_DELAY }, now) {
+            Some(_) if state == State::Planned => tracing::info!("{}", finding.message),
+            Some(_) => {
                 let unavailable = self.fleet.names_of(&seen.unreachable);
                 tracing::warn!(unavailable, why = finding.message, "lost the Raft quorum, as this node sees it");
             }
-            Some(Change::Ended { .. }) | None => {}
+            None => {}
         }
     }
 }
@@ -181,13 +142,12 @@ mod tests {
         let (mut tracker, start) = (Tracker::default(), Instant::now());
         let log = |(second, state): (u64, char)| {
             let delay = if state == 'r' { RESTART_DELAY } else { PEER_DELAY };
-            let absence = (state != '^').then_some(Absence { is_planned: state == 'p', delay });
-            match tracker.observe(absence, start + Duration::from_secs(second)) {
-                None => '.',
-                Some(Change::Planned) => 'I',
-                Some(Change::Lost) => 'W',
-                Some(Change::Ended { .. }) => 'E',
-            }
+            let (state, mark) = match state {
+                '^' => (State::Present, 'E'),
+                'p' => (State::Planned, 'I'),
+                _ => (State::Lost, 'W'),
+            };
+            tracker.observe(state, delay, start + Duration::from_secs(second)).map_or('.', |_| mark)
         };
         (0..).zip(seconds.chars()).map(log).collect()
     }

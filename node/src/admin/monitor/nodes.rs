@@ -18,25 +18,18 @@ use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
 use crate::dataplane::mesh::LinkStatus;
 
 impl Monitor {
-    /// This node's part of the report: its statistics and, if requested, its traffic history.
-    pub(super) fn own_report(&self, request: GetFleetRequest) -> Fleet {
-        let history = if request.with_history { self.traffic.of(self.status.own()) } else { Vec::new() };
-        let nodes = vec![Node { stats: Some(self.stats()), ..Node::default() }];
-        Fleet { at_us: wall_clock_us(), nodes, history, ..Fleet::default() }
+    /// This node's part of the report: its statistics.
+    pub(super) fn own_report(&self) -> Fleet {
+        Fleet { at_us: wall_clock_us(), nodes: vec![Node { stats: Some(self.stats()), ..Node::default() }], ..Fleet::default() }
     }
 
     pub(super) async fn fleet_report(&self, request: GetFleetRequest) -> Fleet {
-        let own = self.own_report(GetFleetRequest { with_history: false });
+        let own = self.own_report();
         let at_us = own.at_us;
-        let ask = |_, channel| async move { Ok(MonitorClient::new(channel).get_fleet(request).await?.into_inner()) };
+        let ask =
+            |_, channel| async move { Ok(MonitorClient::new(channel).get_fleet(GetFleetRequest::default()).await?.into_inner()) };
         let others = self.others.ask(LOOKUP, ask).await.into_iter().map(|(node, answer)| (node.id(), answer));
         let mut answers: BTreeMap<NodeId, Result<Fleet, String>> = others.chain([(self.status.own(), Ok(own))]).collect();
-        // Releases before 0.6.0 do not push their traffic samples to peers, so take the samples from their answers.
-        for (node, answer) in &answers {
-            if let Ok(answer) = answer {
-                self.traffic.merge(*node, &answer.history, answer.at_us, at_us);
-            }
-        }
         let history = if request.with_history { self.traffic.sum(at_us) } else { Vec::new() };
 
         let snapshot = Snapshot::complete(&self.status, &self.links, self.invitations.as_ref());

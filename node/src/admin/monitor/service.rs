@@ -78,7 +78,7 @@ impl monitor_server::Monitor for MonitorService {
 
     async fn get_fleet(&self, request: Request<GetFleetRequest>) -> Result<Response<Fleet>, Status> {
         let (monitor, request) = (&self.monitor, request.into_inner());
-        Ok(Response::new(if self.is_for_fleet { monitor.fleet_report(request).await } else { monitor.own_report(request) }))
+        Ok(Response::new(if self.is_for_fleet { monitor.fleet_report(request).await } else { monitor.own_report() }))
     }
 
     async fn list_clients(&self, request: Request<ListClientsRequest>) -> Result<Response<ClientPage>, Status> {

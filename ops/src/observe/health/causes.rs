@@ -6,10 +6,6 @@ use serde::Serialize;
 
 use crate::base::output::one_line;
 
-/// The text that identifies one cause of `node_not_synced`. The catalogue's remedy is meant for the other causes, so this one
-/// gets its own.
-const AWAITS_ADMISSION: &str = "has had no answer from an admission source yet";
-
 /// One cause, with the findings of all nodes that report it.
 #[derive(Debug, Serialize)]
 pub(crate) struct Cause {
@@ -123,12 +119,7 @@ fn merge(group: &[&Finding]) -> Cause {
         Some(report) if group.len() > 1 => format!("nodes `{}`: {report}", nodes.join("`, `")),
         _ => group.iter().map(|finding| finding.message.as_str()).collect::<Vec<_>>().join(". Also, "),
     };
-    let remedy = if message.contains(AWAITS_ADMISSION) {
-        "check that the source, such as Headscale, is running, and that the node can reach it".to_owned()
-    } else {
-        first.remedy.clone()
-    };
-    Cause { severity: first.severity.clone(), code: first.code.clone(), nodes, message, remedy }
+    Cause { severity: first.severity.clone(), code: first.code.clone(), nodes, message, remedy: first.remedy.clone() }
 }
 
 #[cfg(test)]
@@ -175,15 +166,6 @@ mod tests {
         let causes = of(&[finding(Code::PortUnreachable, "a", "no DERP"), unrouted, stun("a"), stun("b")]);
         assert_eq!(causes.iter().map(|cause| cause.nodes.join(" ")).collect::<Vec<_>>(), ["a", "b"]);
         assert_eq!(causes[0].message, "no DERP");
-    }
-
-    #[test]
-    fn a_silent_admission_source_is_not_blamed_on_the_leader() {
-        assert!(causeway_test_support::document("control/src/fleet/evidence.rs").contains(AWAITS_ADMISSION));
-        for (fault, remedy) in [(AWAITS_ADMISSION, "Headscale"), ("is not in the fleet yet", "leader")] {
-            let text = of(&[finding(Code::NodeNotSynced, "a", &format!("node `a` {fault}"))])[0].text();
-            assert!(text.contains(remedy), "{text}");
-        }
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl History {
     }
 
     /// The samples of `node`, oldest first.
-    pub(in crate::admin::monitor) fn of(&self, node: NodeId) -> Vec<TrafficSample> {
+    pub(super) fn of(&self, node: NodeId) -> Vec<TrafficSample> {
         self.samples.lock().get(&node).into_iter().flat_map(BTreeMap::values).copied().collect()
     }
 
@@ -74,7 +74,7 @@ impl History {
     /// Adds samples of `node` that a peer has sent, without replacing known ones.
     ///
     /// Their times are shifted from the peer's clock, which read `their_now_us`, to this node's, which read `now_us`.
-    pub(in crate::admin::monitor) fn merge(&self, node: NodeId, received: &[TrafficSample], their_now_us: u64, now_us: u64) {
+    pub(super) fn merge(&self, node: NodeId, received: &[TrafficSample], their_now_us: u64, now_us: u64) {
         let mut samples = self.samples.lock();
         if samples.len() >= NODES_MAX && !samples.contains_key(&node) {
             return;
