@@ -279,6 +279,22 @@ impl Cluster {
         Ok(output)
     }
 
+    /// Repeats `causeway COMMAND` until it prints `part`, and exits with `code` if that is given. Returns both its outputs, with
+    /// single spaces.
+    ///
+    /// # Errors
+    /// That does not happen in time.
+    pub async fn wait_says(&self, node: &str, command: &str, code: Option<i32>, part: &str) -> anyhow::Result<String> {
+        let mut said = String::new();
+        let waited = wait_for(part, DEADLINE, async || {
+            let output = self.causeway(node, &Vec::from_iter(command.split(' '))).await?;
+            said = Vec::from_iter(String::from_utf8([output.stdout, output.stderr].concat())?.split_whitespace()).join(" ");
+            Ok((code.is_none_or(|code| output.status.code() == Some(code)) && said.contains(part)).then_some(()))
+        });
+        waited.await.with_context(|| format!("`{command}` at {node}: {said}"))?;
+        Ok(said)
+    }
+
     /// Runs `causeway -o json` and parses what it prints.
     ///
     /// # Errors

@@ -53,6 +53,7 @@ fn urls(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (url, no_proxy) = text.split_once('\n').unwrap_or((&text, ""));
     drop((causeway_client::parse_http_url(url), Proxy::new(url).map(|proxy| proxy.bypassed_for(no_proxy))));
+    drop(url.parse::<crate::admin::monitor::WebhookUrl>());
 }
 
 #[test]

@@ -9,8 +9,6 @@ use causeway_tests_integration::logs::Expected;
 use futures::future::join_all;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::verdict::partitions::wait_says;
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_stays_connected_when_hundreds_of_its_peers_leave_together() -> anyhow::Result<()> {
     let cluster = Cluster::start(2, 1, &[]).await?;
@@ -56,7 +54,7 @@ async fn connect_and_go(cluster: &Cluster, resets: bool) -> anyhow::Result<Strin
 async fn the_status_names_a_machine_that_lost_its_connection_but_none_that_closed_it() -> anyhow::Result<()> {
     let cluster = Cluster::start(2, 1, &[]).await?;
     let (closed, lost) = (connect_and_go(&cluster, false).await?, connect_and_go(&cluster, true).await?);
-    let said = wait_says(&cluster, "a-1", "status", 0, &lost).await?;
+    let said = cluster.wait_says("a-1", "status", Some(0), &lost).await?;
     ensure!(said.contains("note: 1 machine has lost") && !said.contains(&closed) && !said.contains("warning"), "{said}");
     cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }

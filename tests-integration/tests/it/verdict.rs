@@ -1,7 +1,7 @@
 //! What the status, the guards, rollouts and the DERP map make of a node that clients cannot use.
 
 mod admission;
-pub(crate) mod partitions;
+mod partitions;
 
 use std::net::SocketAddrV4;
 use std::path::Path;

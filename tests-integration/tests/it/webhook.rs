@@ -3,13 +3,12 @@
 use anyhow::{Context as _, ensure};
 use causeway_tests_integration::cluster::{Cluster, DEADLINE};
 use causeway_tests_integration::logs::Expected;
+use data_encoding::BASE64;
 use http::{StatusCode, Uri};
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
-
-use crate::verdict::partitions::wait_says;
 
 const SECRET: &str = "T0-B0-secret";
 
@@ -43,12 +42,18 @@ async fn a_failed_delivery_shows_in_the_status_until_one_succeeds() -> anyhow::R
     cluster.guard_secret(SECRET);
     set(&cluster, &format!("http://hooks.example.com/{SECRET}"), 2, "expected https").await?;
     set(&cluster, &format!("{url}/{SECRET}/revoked"), 1, "status 404").await?;
-    wait_says(&cluster, "a-1", "status", 0, "was not delivered").await?;
+    cluster.wait_says("a-1", "status", Some(0), "was not delivered").await?;
     set(&cluster, &format!("{url}/{SECRET}"), 0, "has accepted a test message").await?;
     ensure!(next(&mut messages).await?["text"].as_str().is_some_and(|text| text.contains("a test message")));
     cluster.wait_healthy("a-1", DEADLINE).await?;
-    wait_says(&cluster, "a-1", "cluster webhook --remove", 0, "no webhook").await?;
-    wait_says(&cluster, "a-1", "cluster webhook --test", 3, "no webhook").await?;
+    let backup = cluster.dir().join("backup.toml").display().to_string();
+    cluster.causeway_json("a-1", &["cluster", "backup", &backup, "--without-key"]).await?;
+    let backup = std::fs::read_to_string(backup)?;
+    let decoded = backup.split(['"', '\'']).filter_map(|word| BASE64.decode(word.as_bytes()).ok()).flatten();
+    let readable = backup.clone() + &String::from_utf8_lossy(&Vec::from_iter(decoded));
+    ensure!(readable.contains("webhook") && !readable.contains(SECRET), "{readable}");
+    cluster.wait_says("a-1", "cluster webhook --remove", Some(0), "no webhook").await?;
+    cluster.wait_says("a-1", "cluster webhook --test", Some(3), "no webhook").await?;
     cluster.finish(&["a-1"], &Expected::default().line("webhook")).await
 }
 

@@ -23,17 +23,6 @@ async fn printed(cluster: &Cluster, node: &str, arguments: &[&str]) -> anyhow::R
     Ok(String::from_utf8(cluster.causeway(node, arguments).await?.stdout)?)
 }
 
-/// Waits until the output has `text`, whatever the exit code, and returns it with single spaces.
-async fn wait_printed(cluster: &Cluster, node: &str, arguments: &[&str], text: &str) -> anyhow::Result<String> {
-    let mut shown = String::new();
-    let waited = wait_for(text, DEADLINE, async || {
-        shown = printed(cluster, node, arguments).await?.split_whitespace().collect::<Vec<_>>().join(" ");
-        Ok(shown.contains(text).then_some(()))
-    });
-    waited.await.with_context(|| format!("{node} prints {shown}"))?;
-    Ok(shown)
-}
-
 /// Waits until all `nodes` print the same trace, which has all `texts`.
 async fn wait_trace(cluster: &Cluster, nodes: &[&str], ends: [NodePublic; 2], texts: &[&str]) -> anyhow::Result<()> {
     let [src, dst] = ends.map(|key| key.to_text());
@@ -94,7 +83,7 @@ async fn a_trace_starts_at_the_senders_connection_to_the_receivers_home() -> any
     wait_trace(&cluster, &NODES, [echo.key(), nas.key()], &["\ndelivered: c-1 -> b-1\n"]).await?;
 
     proxies.cut("a-1", "b-1").await;
-    wait_printed(&cluster, "a-1", &["status"], "A mesh link is down").await?;
+    cluster.wait_says("a-1", "status", None, "A mesh link is down").await?;
     wait_trace(&cluster, &NODES, ends, &connected).await?;
     proxies.restore().await;
     cluster.wait_healthy("a-1", DEADLINE).await?;
@@ -119,7 +108,7 @@ async fn a_node_that_serves_without_the_mesh_is_not_taken_for_dead() -> anyhow::
     cluster.stop("b-1").await?;
     cluster.start_node("b-1").await?;
     for node in ["a-1", "b-1"] {
-        let status = wait_printed(&cluster, node, &["status"], "unknown unknown yes").await?;
+        let status = cluster.wait_says(node, "status", None, "unknown unknown yes").await?;
         ensure!(status.contains("blocked in both directions") && status.contains("A mesh link is down."), "{status}");
         ensure!(
             ["start it", "repair the voters", "evict", "gone permanently"].iter().all(|advice| !status.contains(advice)),
@@ -149,7 +138,7 @@ async fn a_node_that_serves_without_the_mesh_is_not_taken_for_dead() -> anyhow::
     // Only a refused connection shows a pair that the other node is down.
     cluster.kill("b-1").await?;
     drop(proxies);
-    let status = wait_printed(&cluster, "a-1", &["status"], "unreachable 0 no").await?;
+    let status = cluster.wait_says("a-1", "status", None, "unreachable 0 no").await?;
     ensure!(status.contains("start it"), "{status}");
     wait_trace(&cluster, &["a-1"], [phone.key(), laptop.key()], &["not delivered: the sender is not connected"]).await?;
     drop(laptop);
@@ -174,18 +163,19 @@ async fn displaced_clients_show_in_every_view() -> anyhow::Result<()> {
     let texts = ["home is b, and the sender's connection for that region is on a-1", "\ndelivered: a-1\n"];
     wait_trace(&cluster, &both, [laptop.key(), nas.key()], &texts).await?;
     for node in both {
-        let shown =
-            wait_printed(&cluster, node, &["client", "get", &nas.key().to_text()], "a-1 (home) substitute for b-1").await?;
+        let shown = cluster
+            .wait_says(node, &format!("client get {}", nas.key().to_text()), None, "a-1 (home) substitute for b-1")
+            .await?;
         ensure!(shown.contains("It uses a-1 as a substitute for b-1, because it could not connect to b-1."), "{shown}");
-        wait_printed(&cluster, node, &["status"], "note: 2 clients use `a-1` as a substitute").await?;
+        cluster.wait_says(node, "status", None, "note: 2 clients use `a-1` as a substitute").await?;
         let status = cluster.causeway_json(node, &["status"]).await?;
         ensure!(status["relays"][0]["displaced_clients"] == 2 && status["relays"][1]["displaced_clients"] == 0, "{status}");
-        wait_printed(&cluster, node, &["events"], "a-1 displacement began").await?;
+        cluster.wait_says(node, "events", None, "a-1 displacement began").await?;
     }
 
     nas.close().await;
     laptop_to_b.close().await;
-    wait_printed(&cluster, "b-1", &["events"], "a-1 displacement ended").await?;
+    cluster.wait_says("b-1", "events", None, "a-1 displacement ended").await?;
     ensure!(!printed(&cluster, "b-1", &["status"]).await?.contains("substitute"));
     drop((nas_to_a, laptop));
     cluster.finish(&both, &Expected::default()).await
@@ -200,7 +190,7 @@ async fn a_watch_shows_what_becomes_of_each_claim_of_a_client_on_two_nodes() -> 
     }
     let home = at_home(&cluster, "b-1").await?;
     let other = TestClient::connect_as(&cluster, "a-1", home.private()).await?;
-    wait_printed(&cluster, "a-1", &["presence", "count"], "2 claims, 1 of them home").await?;
+    cluster.wait_says("a-1", "presence count", None, "2 claims, 1 of them home").await?;
     let request = WatchPresenceRequest { key: home.key().as_bytes().to_vec().into(), changes_only: true, ..Default::default() };
     let mut watch = cluster.operator("a-1").await?.watch_presence(request).await?.into_inner();
     let mut next = async || loop {

@@ -6,18 +6,6 @@ use causeway_tests_integration::client::exchange_in_order;
 use super::*;
 use crate::operator::remote::Running;
 
-/// Repeats a command until it exits with `code` and prints `part`.
-pub(crate) async fn wait_says(cluster: &Cluster, node: &str, command: &str, code: i32, part: &str) -> anyhow::Result<String> {
-    let mut said = String::new();
-    let waited = wait_for(part, DEADLINE, async || {
-        let output = cluster.causeway(node, &Vec::from_iter(command.split(' '))).await?;
-        said = String::from_utf8([output.stdout, output.stderr].concat())?;
-        Ok((output.status.code() == Some(code) && said.contains(part)).then_some(()))
-    });
-    waited.await.with_context(|| format!("`{command}` at {node}: {said}"))?;
-    Ok(said)
-}
-
 async fn interpose(cluster: &Cluster) -> anyhow::Result<MeshProxies> {
     let proxies = MeshProxies::interpose(cluster).await?;
     // This ends the connections from before the proxies.
@@ -34,15 +22,15 @@ async fn a_mesh_that_connects_in_one_direction_carries_both() -> anyhow::Result<
     for (dialler, target) in [("a-1", "a-2"), ("a-2", "a-1")] {
         proxies.block(dialler, target).await;
         for part in ["the connections that it has dialled", "2 of 2 relays. A mesh link is down"] {
-            wait_says(&cluster, dialler, "status", 1, part).await?;
+            cluster.wait_says(dialler, "status", Some(1), part).await?;
         }
-        wait_says(&cluster, target, "status", 1, &format!("`{dialler}`")).await?;
+        cluster.wait_says(target, "status", Some(1), &format!("`{dialler}`")).await?;
         let (mut near, mut far) = (TestClient::connect(&cluster, dialler).await?, TestClient::connect(&cluster, target).await?);
         cluster.wait_route(dialler, far.key()).await?;
         cluster.wait_route(target, near.key()).await?;
         exchange_in_order(&mut near, &mut far, 200).await?;
         exchange_in_order(&mut far, &mut near, 200).await?;
-        wait_says(&cluster, dialler, &format!("presence get {}", far.key().to_text()), 0, target).await?;
+        cluster.wait_says(dialler, &format!("presence get {}", far.key().to_text()), Some(0), target).await?;
         proxies.restore().await;
         cluster.wait_healthy(dialler, DEADLINE).await?;
     }
@@ -56,8 +44,8 @@ async fn a_node_that_is_cut_off_says_what_it_cannot_see() -> anyhow::Result<()> 
     let client = TestClient::connect(&cluster, "b-1").await?;
     let [connected, stranger] =
         [client.key(), NodePrivate::generate().public()].map(|key| format!("presence get {}", key.to_text()));
-    wait_says(&cluster, "a-1", &connected, 0, "b-1").await?;
-    wait_says(&cluster, "a-1", &stranger, 3, "").await?;
+    cluster.wait_says("a-1", &connected, Some(0), "b-1").await?;
+    cluster.wait_says("a-1", &stranger, Some(3), "").await?;
     let mut watch = Command::new(cluster.programs().causeway());
     watch.args(["--socket", &cluster.node("a-1").listeners.operator_socket, "presence", "watch", "-o", "jsonl"]);
     let watch = Running::start(&mut watch)?.until("synced").await?;
@@ -66,19 +54,19 @@ async fn a_node_that_is_cut_off_says_what_it_cannot_see() -> anyhow::Result<()> 
     proxies.cut("a-1", "c-1").await;
     let watch = watch.until("unseen").await?;
     for query in [&connected, &stranger] {
-        wait_says(&cluster, "a-1", query, 4, "cannot see the clients of").await?;
+        cluster.wait_says("a-1", query, Some(4), "cannot see the clients of").await?;
     }
     for listing in ["presence ls", "presence count"] {
-        wait_says(&cluster, "a-1", listing, 0, "cannot see the clients of").await?;
+        cluster.wait_says("a-1", listing, Some(0), "cannot see the clients of").await?;
     }
     let is_unknown = |node: &NodeSummary| node.verdict() == Verdict::Unknown;
     for other in ["b-1", "c-1"] {
         cluster.wait_member("a-1", other, is_unknown).await?;
     }
-    wait_says(&cluster, "a-1", "node drain a-1 --without-lease", 1, "cannot tell whether").await?;
+    cluster.wait_says("a-1", "node drain a-1 --without-lease", Some(1), "cannot tell whether").await?;
 
     proxies.restore().await;
-    wait_says(&cluster, "a-1", &stranger, 3, "").await?;
+    cluster.wait_says("a-1", &stranger, Some(3), "").await?;
     drop((watch, client));
     cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
 }
