@@ -51,7 +51,7 @@ async fn a_failed_delivery_shows_in_the_status_until_one_succeeds() -> anyhow::R
     let backup = std::fs::read_to_string(backup)?;
     let decoded = backup.split(['"', '\'']).filter_map(|word| BASE64.decode(word.as_bytes()).ok()).flatten();
     let readable = backup.clone() + &String::from_utf8_lossy(&Vec::from_iter(decoded));
-    ensure!(readable.contains("webhook") && !readable.contains(SECRET), "{readable}");
+    ensure!(backup.contains(causeway_rpc::policy::LINKS_ITEM) && !readable.contains(SECRET), "{readable}");
     cluster.wait_says("a-1", "cluster webhook --remove", Some(0), "no webhook").await?;
     cluster.wait_says("a-1", "cluster webhook --test", Some(3), "no webhook").await?;
     cluster.finish(&["a-1"], &Expected::default().line("webhook")).await
