@@ -85,8 +85,8 @@ fn tailnet_policy(file: &str) {
     let map =
         br#"{"Regions":{"900":{"RegionID":900,"RegionCode":"a","Nodes":[{"Name":"a","RegionID":900,"HostName":"a.test"}]}}}"#;
     let map = DerpMap::from_json(map).expect("valid");
-    drop((tailscale::policy::own_regions(file, "fleet", &map), tailscale::policy::lost_values(file, &map)));
-    drop(tailscale::policy::with_regions(file, "fleet", &map));
+    drop((policy::text::own_regions(file, "fleet", &map), tailscale::policy::lost_values(file, &map)));
+    drop(policy::text::with_regions(file, "fleet", &map));
 }
 
 #[test]

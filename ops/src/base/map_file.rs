@@ -55,7 +55,7 @@ mod tests {
 
     use super::*;
     use crate::publish::headscale::for_headscale;
-    use crate::publish::tailscale::policy::with_regions;
+    use crate::publish::policy::text::with_regions;
 
     #[test]
     fn every_form_that_the_linter_accepts_is_read() {

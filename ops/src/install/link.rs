@@ -14,6 +14,8 @@ pub(crate) mod files;
 #[cfg(target_os = "linux")]
 mod managed;
 #[cfg(target_os = "linux")]
+mod policy;
+#[cfg(target_os = "linux")]
 mod public_relays;
 #[cfg(target_os = "linux")]
 mod publisher;
@@ -38,13 +40,14 @@ use clap::{ArgGroup, Args, ValueEnum};
 /// Run it on the Headscale server. It publishes the map, and installs a service that runs `causeway derpmap sync --watch`.
 /// Without systemd it runs in the foreground. Safe to rerun: earlier choices stay.
 ///
-/// With --manage, it also edits the `derp` settings of Headscale, restarts it whenever the map changes, and verifies what it
-/// serves. Failover between regions needs that.
+/// Failover between regions needs one of two options. With --policy, it adds the fleet's regions to the policy of Headscale 0.30
+/// or later; on a terminal, a new link offers that. With --manage, it edits the `derp` settings of Headscale, and restarts it
+/// whenever the map changes.
 ///
 /// In Headscale's container, put its command after `--`. The link then runs and manages Headscale itself, and edits no file.
 ///
-/// The service also pushes the names of Headscale's machines to the fleet, with the key in HEADSCALE_API_KEY or a new one from
-/// `headscale apikeys create`. That key stays on this machine.
+/// The service also pushes the names of Headscale's machines to the fleet, with the API key or OAuth client secret in
+/// HEADSCALE_API_KEY, or with one that it creates. That credential stays on this machine.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("management").multiple(true).conflicts_with("tailscale"))]
 pub(crate) struct LinkArgs {
@@ -54,7 +57,12 @@ pub(crate) struct LinkArgs {
     /// Edit Headscale's `derp` settings, and restart it whenever the map changes.
     #[arg(long, group = "management")]
     pub(crate) manage: bool,
-    /// Undo --manage; later edits to Headscale's configuration stay.
+    /// Write the fleet's regions to the policy of the Headscale at URL; needs 0.30 and `policy.mode: database` [default: the
+    /// Headscale on this machine].
+    #[arg(long, value_name = "URL", group = "management")]
+    #[arg(conflicts_with_all = ["manage", "unmanage", "fault_restarts", "restart_command", "check_command"])]
+    pub(crate) policy: Option<Option<String>>,
+    /// Undo --manage or --policy; later edits to Headscale's configuration stay.
     #[arg(long, group = "management", conflicts_with_all = ["manage", "names", "replace", "restart_command", "check_command", "headscale_config"])]
     pub(crate) unmanage: bool,
     /// What happens to Tailscale's public relays; failover needs `fallback` or `drop` [default: ask on a terminal, or else keep].

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use causeway_proto::derpmap::DerpMap;
 use causeway_rpc::wire::tokens::{self, Delivery, MapChange};
 
+use super::headscale::embedded;
+use super::headscale::local::Config;
 use super::headscale::manager_status::{AGE_MAX, ManagerStatus};
 use super::headscale::unmanaged::Unmanaged;
 use super::map::Map;
@@ -19,8 +21,18 @@ const AGE_LATE: Duration = Duration::from_secs(AGE_MAX.as_secs() / 3);
 
 pub(super) enum ControlServer<'a> {
     Tailscale,
+    HeadscalePolicy(LocalSettings<'a>),
     Managed { status_file: &'a Path, status: Option<Box<ManagerStatus>>, is_late: bool, is_stopped: bool, started: Instant },
     Unmanaged(Box<Unmanaged<'a>>),
+}
+
+/// What the configuration of a Headscale that gets the map through its policy says, if it is on this machine.
+#[derive(Default)]
+pub(super) struct LocalSettings<'a> {
+    pub(super) file: Option<&'a Path>,
+    /// A region in the policy would replace one of these.
+    pub(super) other_regions: Vec<OtherRegion>,
+    pub(super) uncovered: Option<String>,
 }
 
 /// Whether clients get a region's entries in the written order.
@@ -40,6 +52,12 @@ impl<'a> ControlServer<'a> {
     pub(super) async fn observe(&mut self, written: &Map) {
         match self {
             Self::Tailscale => {}
+            Self::HeadscalePolicy(local) => {
+                let Some(Ok(config)) = local.file.map(Config::load) else { return };
+                local.other_regions = config.foreign_regions();
+                let other_gap = || local.other_regions.iter().find_map(|other| other.lack_of_failover(written));
+                local.uncovered = embedded::lack_of_failover(&config).or_else(other_gap);
+            }
             Self::Managed { status_file, status, is_late, is_stopped, started } => match ManagerStatus::read(status_file) {
                 Ok((read, age)) => {
                     *status = Some(Box::new(read));
@@ -56,6 +74,7 @@ impl<'a> ControlServer<'a> {
     pub(super) const fn kind(&self) -> tokens::ControlServer {
         match self {
             Self::Tailscale => tokens::ControlServer::Tailscale,
+            Self::HeadscalePolicy(_) => tokens::ControlServer::HeadscalePolicy,
             Self::Managed { .. } => tokens::ControlServer::ManagedHeadscale,
             Self::Unmanaged(_) => tokens::ControlServer::Headscale,
         }
@@ -63,7 +82,7 @@ impl<'a> ControlServer<'a> {
 
     pub(super) fn order(&self) -> Order<'_> {
         match self {
-            Self::Tailscale => Order::Kept,
+            Self::Tailscale | Self::HeadscalePolicy(_) => Order::Kept,
             Self::Managed { status: Some(status), .. } => status.order_problem.as_deref().map_or(Order::Kept, Order::Shuffled),
             Self::Managed { status: None, .. } => Order::Unknown,
             Self::Unmanaged(_) => {
@@ -72,20 +91,21 @@ impl<'a> ControlServer<'a> {
         }
     }
 
-    /// The regions that the server has from other maps. Empty for a tailnet policy, which is checked when it is written.
+    /// The regions that the server has from other maps. Those in a policy are checked when it is written.
     pub(super) fn other_regions(&self) -> &[OtherRegion] {
         match self {
             Self::Tailscale | Self::Managed { status: None, .. } => &[],
+            Self::HeadscalePolicy(local) => &local.other_regions,
             Self::Managed { status: Some(status), .. } => &status.other_regions,
             Self::Unmanaged(headscale) => &headscale.other_regions,
         }
     }
 
     /// Whether the server serves `written`, and the entries that it is known to serve. `in_policy` has the regions read from a
-    /// tailnet policy.
+    /// policy.
     pub(super) fn delivery(&self, written: &Map, in_policy: Option<&DerpMap>) -> (Delivery, Option<Map>) {
         let served = match self {
-            Self::Tailscale => in_policy.map(Map::parse),
+            Self::Tailscale | Self::HeadscalePolicy(_) => in_policy.map(Map::parse),
             Self::Managed { status, .. } => status.as_ref().and_then(|status| status.served.clone()),
             Self::Unmanaged(headscale) => return headscale.delivery(written),
         };
@@ -106,6 +126,7 @@ impl<'a> ControlServer<'a> {
     pub(super) fn uncovered(&self) -> Option<&str> {
         match self {
             Self::Managed { status: Some(status), .. } => status.uncovered.as_deref(),
+            Self::HeadscalePolicy(local) => local.uncovered.as_deref(),
             _ => None,
         }
     }
@@ -113,7 +134,7 @@ impl<'a> ControlServer<'a> {
     /// Warnings for the operator about problems that do not block the delivery of maps.
     pub(super) fn warnings(&self) -> &[String] {
         match self {
-            Self::Tailscale | Self::Managed { status: None, .. } => &[],
+            Self::Tailscale | Self::HeadscalePolicy(_) | Self::Managed { status: None, .. } => &[],
             Self::Managed { status: Some(status), .. } => &status.warnings,
             Self::Unmanaged(headscale) => &headscale.warnings,
         }

@@ -1,4 +1,4 @@
-//! Writes a map to Headscale's file or to a tailnet policy.
+//! Writes a map to Headscale's file or to a policy.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -11,11 +11,12 @@ use causeway_secret_file::atomic_file::{self, Mode};
 use serde::Serialize;
 use similar::TextDiff;
 
+use super::api::{Api, Provider};
 use super::headscale::{HEADER, for_headscale};
 use super::map::Map;
-use super::tailscale::api::Api;
-use super::tailscale::observed::Observed;
-use super::tailscale::policy::{conflicts, lost_values, other_ids, own_regions, with_regions};
+use super::policy::observed::Observed;
+use super::policy::text::{conflicts, lost_values, other_ids, own_regions, with_regions};
+use super::sync::DEFAULT_FLEET;
 use crate::base::failure::Failure;
 use crate::base::map_file::MapFile;
 use crate::base::output::note;
@@ -26,7 +27,7 @@ const POLICY_ATTEMPTS: usize = 3;
 
 pub(super) enum Destination<'a> {
     Headscale(&'a Path),
-    Tailscale(Box<Tailnet<'a>>),
+    Policy(Box<Tailnet<'a>>),
 }
 
 pub(super) struct Tailnet<'a> {
@@ -68,7 +69,7 @@ impl Destination<'_> {
                 let text = read_map(file).ok().filter(|text| text.starts_with(HEADER));
                 text.and_then(|text| MapFile { source: &file.to_string_lossy(), bytes: text.as_bytes() }.map().ok())
             }
-            Self::Tailscale(tailnet) => {
+            Self::Policy(tailnet) => {
                 let policy = tailnet.api.log_in().await?.policy().await.inspect_err(|_| tailnet.api.log_out())?;
                 let found = own_regions(&policy.text, tailnet.fleet, &DerpMap::default());
                 tailnet.observed.record(found.clone(), &found, SystemTime::now());
@@ -83,17 +84,23 @@ impl Destination<'_> {
             Self::Headscale(file) => {
                 Ok((Written { map: map.clone(), ..Written::default() }, write_file(file, &map.render(), dry_run)?))
             }
-            Self::Tailscale(tailnet) => tailnet.update(map, dry_run).await.inspect_err(|_| tailnet.api.log_out()),
+            Self::Policy(tailnet) => tailnet.update(map, dry_run).await.inspect_err(|_| tailnet.api.log_out()),
         }
     }
 
-    /// What was read in the tailnet policy. `None` for a file.
+    /// What was read in the policy. `None` for a file.
     pub(super) fn observed(&self) -> Option<&Observed> {
         match self {
             Self::Headscale(_) => None,
-            Self::Tailscale(tailnet) => Some(&tailnet.observed),
+            Self::Policy(tailnet) => Some(&tailnet.observed),
         }
     }
+}
+
+/// Removes the regions of `causeway link` from a policy.
+pub(crate) async fn remove_regions(api: Api) -> Result<(), Failure> {
+    let mut tailnet = Tailnet { api, fleet: DEFAULT_FLEET, skips_conflicts: false, observed: Observed::default() };
+    tailnet.update(&Map::default(), false).await.map(drop)
 }
 
 fn read_map(file: &Path) -> std::io::Result<String> {
@@ -122,8 +129,15 @@ fn write_file(file: &Path, map: &DerpMap, dry_run: bool) -> Result<Published, Fa
 }
 
 impl Tailnet<'_> {
+    const fn name(&self) -> &'static str {
+        match self.api.provider {
+            Provider::Tailscale => "tailnet policy",
+            Provider::Headscale => "Headscale policy",
+        }
+    }
+
     async fn update(&mut self, planned: &Map, dry_run: bool) -> Result<(Written, Published), Failure> {
-        let map = &planned.render();
+        let (map, name) = (&planned.render(), self.name());
         self.observed.invalidate();
         let session = self.api.log_in().await?;
         for _ in 0..POLICY_ATTEMPTS {
@@ -135,15 +149,14 @@ impl Tailnet<'_> {
             if self.skips_conflicts && conflicts.len() < map.regions.len() {
                 for (id, why) in conflicts {
                     if written.map.regions.remove(&id).is_some_and(|region| !region.is_retired()) {
-                        written.conflicts.push(format!("tailnet policy: {why}"));
+                        written.conflicts.push(format!("{name}: {why}"));
                     }
                 }
             }
             let kept = written.map.render();
-            let new =
-                with_regions(&policy.text, self.fleet, &kept).map_err(|why| Failure::Usage(format!("tailnet policy: {why}")))?;
+            let new = with_regions(&policy.text, self.fleet, &kept).map_err(|why| Failure::Usage(format!("{name}: {why}")))?;
             if is_overwritten && let Ok(fragment) = with_regions("{}", self.fleet, &kept) {
-                note(&format!("the tailnet policy has lost relays of the fleet. Add this `derpMap` to its source:\n{fragment}"));
+                note(&format!("the {name} has lost relays of the fleet. Add this `derpMap` to its source:\n{fragment}"));
             }
             if new != policy.text {
                 session.validate(&new).await?;
@@ -160,10 +173,10 @@ impl Tailnet<'_> {
                 }
             }
             lost_values(&policy.text, &kept).iter().for_each(|loss| note(loss));
-            let published = Published::new("tailnet policy", &policy.text, &new, &kept, dry_run);
+            let published = Published::new(name, &policy.text, &new, &kept, dry_run);
             return Ok((written, published));
         }
-        Err(anyhow!("the tailnet policy keeps changing, so nothing was published: try again later").into())
+        Err(anyhow!("the {name} keeps changing, so nothing was published: try again later").into())
     }
 }
 

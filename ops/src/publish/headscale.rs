@@ -1,11 +1,12 @@
 //! Everything that is specific to Headscale. This file renders a DERP map for its `derp.paths`: YAML with lower-case field names
 //! and unquoted region IDs.
 
-pub(crate) mod api;
+pub(crate) mod cli;
 pub(crate) mod config_text;
 pub(crate) mod debug_page;
 pub(crate) mod embedded;
 pub(crate) mod local;
+pub(crate) mod machines;
 #[cfg(target_os = "linux")]
 pub(crate) mod manager;
 pub(crate) mod manager_status;

@@ -4,9 +4,10 @@
 //! `feed` fetches and verifies the fleet's map, and `silence` probes its relays. From those facts, `plan` decides what clients
 //! get, and `publisher` writes it. `headscale::manager` then makes Headscale serve it.
 
+pub(crate) mod api;
 mod changes;
 mod control_server;
-mod destination;
+pub(crate) mod destination;
 mod fault;
 mod feed;
 mod fleet;
@@ -17,6 +18,7 @@ pub(crate) mod names;
 pub(crate) mod other_regions;
 mod own_port;
 mod plan;
+pub(crate) mod policy;
 mod public_regions;
 mod publisher;
 mod roots;
@@ -24,7 +26,6 @@ pub(crate) mod settings;
 mod silence;
 mod source;
 pub(crate) mod sync;
-pub(crate) mod tailscale;
 #[cfg(test)]
 mod testing;
 mod verify;

@@ -8,7 +8,8 @@ use causeway_rpc::wire::networks::{Machine, NameList};
 use causeway_rpc::wire::tokens::request::Kind;
 use tokio::time::{Instant, sleep_until};
 
-use super::headscale::api::Api;
+use super::api::Api;
+use super::headscale::machines;
 use super::job::Job;
 use crate::base::failure::Failure;
 use crate::base::output::News;
@@ -37,7 +38,7 @@ pub(super) struct NamePusher<'a> {
 impl NamePusher<'_> {
     /// Returns what was done, once every node has the names.
     pub(super) async fn push(&self) -> Result<String, Failure> {
-        self.send(self.headscale.machines().await?).await
+        self.send(machines::list(&self.headscale).await?).await
     }
 
     async fn send(&self, machines: Vec<Machine>) -> Result<String, Failure> {
@@ -66,7 +67,7 @@ impl NamePusher<'_> {
         let mut due = Instant::now();
         loop {
             let asked_at = Instant::now();
-            let listed = self.headscale.machines().await;
+            let listed = machines::list(&self.headscale).await;
             let pause = POLL_PAUSE.max(asked_at.elapsed() * PAUSE_FACTOR).min(interval);
             match listed {
                 Ok(mut machines) => {

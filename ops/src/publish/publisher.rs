@@ -12,11 +12,11 @@ use super::fault::Fault;
 use super::fleet::Fleet;
 use super::map::{Kind, Map};
 use super::plan::{Delivery, Facts, Failover, Plan, plan};
+use super::policy::observed::Observed;
 use super::public_regions::PublicRegions;
-use super::tailscale::observed::Observed;
 use crate::base::failure::Failure;
 
-/// An unchanged tailnet policy is read no more often than this, because its API has rate limits.
+/// An unchanged policy is read no more often than this, because its API has rate limits.
 const POLICY_RECHECK: Duration = Duration::from_secs(30);
 
 const FAILOVER_OFF: &str = "its link publishes no failover map: run `causeway link --failover` on the link's machine";
@@ -60,7 +60,7 @@ impl<'a> Publisher<'a> {
     /// Whether the map is rearranged when a relay fails. That is done only if a new map can reach clients within seconds.
     pub(super) const fn follows_faults(&self) -> bool {
         match self.server {
-            ControlServer::Tailscale => self.wants_failover,
+            ControlServer::Tailscale | ControlServer::HeadscalePolicy(_) => self.wants_failover,
             ControlServer::Managed { .. } => !self.forbids_fault_restarts,
             ControlServer::Unmanaged(_) => false,
         }
@@ -70,7 +70,7 @@ impl<'a> Publisher<'a> {
     pub(super) fn recheck_period(&self, interval: Duration) -> Duration {
         match self.destination {
             Destination::Headscale(_) => interval,
-            Destination::Tailscale(_) => interval.max(POLICY_RECHECK),
+            Destination::Policy(_) => interval.max(POLICY_RECHECK),
         }
     }
 
@@ -100,7 +100,7 @@ impl<'a> Publisher<'a> {
             delivery: match &self.server {
                 ControlServer::Unmanaged(headscale) if headscale.is_observed() => Delivery::Observed(headscale.shown()),
                 ControlServer::Unmanaged(_) => Delivery::Unobserved,
-                ControlServer::Tailscale | ControlServer::Managed { .. } => Delivery::Prompt(faults),
+                _ => Delivery::Prompt(faults),
             },
             others: self.server.other_regions(),
             public: self.public_regions.as_ref().map(|regions| regions.facts(latest.as_deref())),

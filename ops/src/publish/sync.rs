@@ -9,19 +9,19 @@ use causeway_proto::tunnel::ticket::Kind;
 use clap::{ArgGroup, Args};
 use futures::future::OptionFuture;
 
-use super::control_server::ControlServer;
+use super::api::{Api, KEY_VARIABLE};
+use super::control_server::{ControlServer, LocalSettings};
 use super::destination::{Destination, Tailnet};
 use super::feed::Feed;
 use super::headscale::unmanaged::Unmanaged;
 use super::job::Job;
 use super::names::NamePusher;
+use super::policy::observed::Observed;
 use super::public_regions::PublicRegions;
 use super::public_regions::public_map::PublicMap;
 use super::publisher::Publisher;
 use super::roots::Roots;
 use super::source::Sources;
-use super::tailscale::api::Api;
-use super::tailscale::observed::Observed;
 use super::{headscale, watch};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
@@ -40,6 +40,8 @@ pub(crate) const NO_FAULT_RESTARTS_VARIABLE: &str = "CAUSEWAY_LINK_NO_FAULT_REST
 /// Unlike the other variables, `causeway link` does not store this one.
 pub(crate) const DROPPED_REGIONS_VARIABLE: &str = "CAUSEWAY_LINK_DROPPED_REGIONS";
 
+pub(super) const DEFAULT_FLEET: &str = "relay";
+
 /// Publish the fleet's DERP map to Headscale or Tailscale.
 ///
 /// Takes the map from a node that has a quorum: one of --from, or else any node of the last map. If there is none, the
@@ -48,8 +50,8 @@ pub(crate) const DROPPED_REGIONS_VARIABLE: &str = "CAUSEWAY_LINK_DROPPED_REGIONS
 /// Each changed entry is first verified as a client would. One that answers but fails is held back, and the command exits
 /// with 1. One that is unreachable or, without --tls-ca, has an unknown CA is published with a warning.
 ///
-/// --tailscale needs TAILSCALE_API_KEY, or TAILSCALE_OAUTH_CLIENT_ID and TAILSCALE_OAUTH_CLIENT_SECRET. --names needs
-/// HEADSCALE_API_KEY, and a connected node or a link token.
+/// --tailscale needs TAILSCALE_API_KEY, or TAILSCALE_OAUTH_CLIENT_ID and TAILSCALE_OAUTH_CLIENT_SECRET. --policy and
+/// --names need HEADSCALE_API_KEY. --names also needs a connected node or a link token.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("destination").required(true))]
 pub(crate) struct SyncArgs {
@@ -59,6 +61,9 @@ pub(crate) struct SyncArgs {
     /// Update the fleet's regions in the tailnet policy file.
     #[arg(long, group = "destination")]
     pub(crate) tailscale: bool,
+    /// Update the fleet's regions in the policy of the Headscale server at this URL; needs 0.30 and `policy.mode: database`.
+    #[arg(long, value_name = "URL", group = "destination")]
+    pub(crate) policy: Option<String>,
     /// Also push the names of the machines of the Headscale server at this URL to the fleet.
     #[arg(long, value_name = "URL", conflicts_with_all = ["tailscale", "dry_run"])]
     pub(crate) names: Option<String>,
@@ -66,7 +71,7 @@ pub(crate) struct SyncArgs {
     #[arg(long, value_name = "NAME", default_value = DEFAULT_NETWORK, requires = "names")]
     pub(crate) network: String,
     /// CA certificate (PEM) to verify Headscale with [default: the system's roots].
-    #[arg(long, value_name = "FILE", requires = "names")]
+    #[arg(long, value_name = "FILE", conflicts_with = "tailscale")]
     pub(crate) names_ca: Option<PathBuf>,
     /// A node's /derpmap URL, or a map file whose nodes to ask; repeatable [default: the connected node].
     #[arg(long, value_name = "URL|FILE")]
@@ -87,7 +92,7 @@ pub(crate) struct SyncArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Marks this fleet's regions in the policy file; give each fleet of a tailnet its own.
-    #[arg(long, value_name = "NAME", default_value = "relay", value_parser = parse_fleet_name, conflicts_with = "headscale")]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_FLEET, value_parser = parse_fleet_name, conflicts_with = "headscale")]
     pub(crate) fleet: String,
     /// List the other regions' nodes in each region, where the control server keeps their order.
     #[arg(long, env = FAILOVER_VARIABLE)]
@@ -121,14 +126,16 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
     let trust = |flag: &str, file: &Option<PathBuf>| {
         file.as_ref().map(Trust::ca_file).transpose().map_err(|error| Failure::Usage(format!("{flag}: {error}")))
     };
-    let headscale = |url| headscale::api::Api::from_environment(url, trust("--names-ca", &args.names_ca)?, settings.timeout);
+    let key = zeroize::Zeroizing::new(std::env::var(KEY_VARIABLE).unwrap_or_default());
+    let headscale = |flag, url| Api::headscale(flag, url, &key, trust("--names-ca", &args.names_ca)?, settings.timeout);
+    let policy = args.policy.as_deref().map(|url| headscale("--policy", url)).transpose()?;
     let token = std::env::var(LINK_TOKEN_VARIABLE).ok().filter(|token| !token.is_empty());
     let token = token.map(|token| TokenClient::new(Kind::Link, &token)).transpose()?;
-    let names = args.names.as_deref().map(headscale).transpose()?;
+    let names = args.names.as_deref().map(|url| headscale("--names", url)).transpose()?;
     // With a link token, skip this check: the service of `causeway link` must keep publishing the map after its machine's address
     // has changed.
     if token.is_none() {
-        names.iter().try_for_each(headscale::api::Api::check_address)?;
+        names.iter().try_for_each(Api::check_address)?;
     }
     let names = names.map(|headscale| NamePusher { headscale, network: &args.network, settings, token: token.as_ref() });
     let roots = match trust("--tls-ca", &args.tls_ca)? {
@@ -137,7 +144,7 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
     };
     let link = token.as_ref().filter(|_| args.from.is_empty());
     let public_map = args.public_map.clone().filter(|_| args.manager_status.is_some()).map(PublicMap::new);
-    let mut publisher = publisher(args, link.is_some(), public_map.as_ref(), settings)?;
+    let mut publisher = publisher(args, policy, link.is_some(), public_map.as_ref(), settings)?;
     let sources = Sources::new(&args.from, link, &roots, settings).await?;
     let mut feed = Feed { sources, roots: (!args.no_verify).then_some(&roots), is_link: link.is_some() };
     if args.watch {
@@ -175,14 +182,19 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
 
 fn publisher<'a>(
     args: &'a SyncArgs,
+    policy: Option<Api>,
     is_link: bool,
     public_map: Option<&'a PublicMap>,
     settings: &Settings,
 ) -> Result<Publisher<'a>, Failure> {
     let Some(file) = &args.headscale else {
-        let api = Api::from_environment(settings.timeout)?;
+        let local = LocalSettings { file: args.headscale_config.as_deref(), ..LocalSettings::default() };
+        let (api, server) = match policy {
+            Some(api) => (api, ControlServer::HeadscalePolicy(local)),
+            None => (Api::tailscale(settings.timeout)?, ControlServer::Tailscale),
+        };
         let tailnet = Tailnet { api, fleet: &args.fleet, skips_conflicts: is_link && args.watch, observed: Observed::default() };
-        return Ok(Publisher::new(Destination::Tailscale(Box::new(tailnet)), ControlServer::Tailscale, args.failover));
+        return Ok(Publisher::new(Destination::Policy(Box::new(tailnet)), server, args.failover));
     };
     // `causeway link` has already checked the file as root. Its service must start even without access to the file, or during an
     // edit.

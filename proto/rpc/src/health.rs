@@ -35,7 +35,7 @@ states! {
     Node.state: NodeState { Unknown, Down, Failing, Maintenance, Up }
     MapLink.state: LinkState { Unknown, Alive, Dead, Finished }
     MapLink.served: Served { Unknown, Current, Updating, Behind }
-    MapLink.server: Server { Unknown, Headscale, ManagedHeadscale, Tailscale }
+    MapLink.server: Server { Unknown, Headscale, ManagedHeadscale, HeadscalePolicy, Tailscale }
 }
 
 /// The response header of `ListPresence` that names the unseen nodes.

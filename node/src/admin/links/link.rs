@@ -155,6 +155,7 @@ impl Link {
         let (before, after) = match self.server {
             ControlServer::Headscale => ("", format!(", replace {key}.yaml with the new file in Headscale's `derp.paths`")),
             ControlServer::ManagedHeadscale => ("`causeway link --unmanage` and ", " and --manage".to_owned()),
+            ControlServer::HeadscalePolicy => ("", " and --policy".to_owned()),
             ControlServer::Tailscale => ("", " and --tailscale".to_owned()),
         };
         format!(
@@ -241,7 +242,7 @@ impl Link {
         }
         if self.server == ControlServer::Headscale {
             return Some(format!(
-                "nothing gives Headscale a new map when a relay fails: run `causeway link --manage` on {address}"
+                "nothing gives Headscale a new map when a relay fails: run `causeway link --manage` on {address}, or with Headscale 0.30 `causeway link --policy`"
             ));
         }
         if let Some(obstacle) = report.failover_obstacle.as_ref().filter(|why| !why.is_empty()) {
@@ -270,10 +271,14 @@ impl Link {
         if beside.is_empty() {
             return gap;
         }
-        let sender = if self.server == ControlServer::Tailscale { "the link" } else { "Headscale" };
+        let (sender, senders) = match self.server {
+            ControlServer::Tailscale => ("the link", "the link"),
+            ControlServer::HeadscalePolicy => ("the link", "the link and Headscale"),
+            _ => ("Headscale", "Headscale"),
+        };
         let shared = format!(
             "{sender} runs on the server of {beside}: if that loses power, nothing can send a new map, and its clients wait up \
-             to two minutes. To avoid that, run {sender} on a server without a relay, or add a second node to that region"
+             to two minutes. To avoid that, run {senders} on a server without a relay, or add a second node to that region"
         );
         Some(match gap {
             Some(gap) => format!("{gap}. Also, {shared}"),
@@ -288,6 +293,7 @@ impl Link {
             _ if !self.record.has_report() => Server::Unknown,
             ControlServer::Headscale => Server::Headscale,
             ControlServer::ManagedHeadscale => Server::ManagedHeadscale,
+            ControlServer::HeadscalePolicy => Server::HeadscalePolicy,
             ControlServer::Tailscale => Server::Tailscale,
         };
         let state =

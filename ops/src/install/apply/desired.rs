@@ -91,6 +91,12 @@ pub(crate) struct Headscale {
     pub(super) link_arguments: Vec<String>,
 }
 
+impl Headscale {
+    pub(super) fn uses_policy(&self) -> bool {
+        self.link_arguments.iter().any(|argument| argument.split('=').next() == Some("--policy"))
+    }
+}
+
 impl Desired {
     pub(crate) fn parse(json: &str) -> Result<Self, Failure> {
         let mut desired: Self = parse("--fleet", json)?;

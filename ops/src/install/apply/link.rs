@@ -1,4 +1,4 @@
-//! Installs and removes `causeway link --manage`, which delivers the DERP map to Headscale, on Headscale's server.
+//! Installs and removes `causeway link`, which delivers the DERP map to Headscale, on Headscale's server.
 
 use std::path::Path;
 use std::time::Duration;
@@ -58,8 +58,11 @@ echo "$(sed -n "s/^$3=\"\(.*\)\"\$/\1/p" "$1/default.env" 2>/dev/null)"
 flag test -e "$1/default.manager.json"
 flag test -d /run/systemd/system
 flag test -e "$2"
-flag sh -c 'for is in is-active is-enabled; do systemctl $is causeway-link@default && systemctl $is causeway-manager@default || exit; done'
+flag sh -c 'for is in is-active is-enabled; do
+    systemctl $is causeway-link@default && { [ ! -e "$0/default.manager.json" ] || systemctl $is causeway-manager@default; } || exit
+done' "$1"
 echo "$(cat "$1/terraform-arguments" 2>/dev/null)"
+flag grep -q '^OPTIONS="--policy=' "$1/default.env"
 "#;
 
 /// Installs the link, with the token on standard input. Fails without the systemd unit, because `causeway link` would then stay
@@ -71,22 +74,29 @@ shift 4
 install -d -m 700 "$dir"
 echo "$fleet" >"$dir/terraform"
 echo "$state" >"$dir/terraform-state"
-said=$(/usr/bin/causeway link - --manage "$@" 2>&1) || { echo "$said" >&2; exit 1; }
-case $said in *"created a Headscale API key"*) touch "$dir/terraform-key" ;; esac
+token=$(cat)
+link() { echo "$token" | /usr/bin/causeway link - "$@" 2>&1; }
+[ "$1" != --manage ] || ! grep -qs '^OPTIONS="--policy=' "$dir/default.env" || link --unmanage >&2
+said=$(link "$@") || { echo "$said" >&2; exit 1; }
+case $said in *"created a Headscale "*) touch "$dir/terraform-key" ;; esac
 echo "$arguments" >"$dir/terraform-arguments"
 echo "$said" | sed 's/^causeway: //'
 "#;
 
-/// Uninstalls the link, and expires the API key that an apply has created for it. Prints the key's prefix if the key stays.
+/// Uninstalls the link, and expires the API key that an apply has created for it. If the key stays, prints the arguments that revoke it.
 /// The published map file stays, because Headscale does not start if a file in its configuration is missing.
 const REMOVE: &str = r#"
-[ ! -e "$1/default.manager.json" ] || /usr/bin/causeway link - --unmanage >&2
+if [ -e "$1/default.manager.json" ] || grep -qs '^OPTIONS="--policy=' "$1/default.env"; then /usr/bin/causeway link - --unmanage >&2; fi
 [ ! -e "$1/default.env" ] || systemctl disable --quiet --now causeway-link@default
 setting() { sed -n "s/^$2=\"\(.*\)\"\$/\1/p" "$1/default.env" 2>/dev/null || true; }
-prefix=$(setting "$1" HEADSCALE_API_KEY | sed -E 's/^(hskey-api-.{12}|[^.]{1,12}).*/\1/')
+prefix=$(setting "$1" HEADSCALE_API_KEY | sed -E 's/^(hskey-api-.{12}|hskey-client-.{12}|[^.]{1,12}).*/\1/')
 config=$(setting "$1" "$3")
 [ -z "$config" ] || export HEADSCALE_CONFIG="$config"
-[ -z "$prefix" ] || { [ -e "$1/terraform-key" ] && headscale apikeys expire --prefix "$prefix" >&2; } || echo "$prefix"
+case $prefix in
+hskey-client-*) revoke="api oauth-clients delete ${prefix#hskey-client-} --force" ;;
+*) if headscale apikeys --help >/dev/null 2>&1; then revoke="apikeys expire --prefix $prefix"; else revoke="api keys delete ${prefix#hskey-api-} --force"; fi ;;
+esac
+[ -z "$prefix" ] || { [ -e "$1/terraform-key" ] && headscale $revoke >&2; } || echo "$revoke"
 rm -f "$1/default.env" "$1"/terraform "$1"/terraform-*
 [ -e "$2" ] || /usr/bin/causeway machine here remove
 "#;
@@ -105,6 +115,7 @@ pub(super) struct Installed {
     is_running: bool,
     /// See [`arguments_record`].
     arguments: String,
+    uses_policy: bool,
 }
 
 impl Installed {
@@ -121,6 +132,7 @@ impl Installed {
             has_node: !next().is_empty(),
             is_running: !next().is_empty(),
             arguments: next().to_owned(),
+            uses_policy: !next().is_empty(),
         })
     }
 
@@ -147,6 +159,8 @@ impl Installed {
             Some("the link needs the Debian package as `release`")
         } else if Version::parse(version).is_ok_and(|version| (version.major, version.minor) < RELEASE_MIN) {
             Some("`headscale.ssh` needs a `release` of 0.5.0 or later")
+        } else if headscale.uses_policy() && headscale.public_relays.is_some() {
+            Some("with \"--policy\", omit `headscale.public_relays`: the link changes only the fleet's regions")
         } else if is_foreign && !headscale.link_arguments.iter().any(|argument| argument == "--replace") {
             Some("it is linked to another fleet. To end that link, add \"--replace\" to `headscale.link_arguments`")
         } else {
@@ -161,15 +175,16 @@ impl Installed {
         (headscale, machine): (&Headscale, &Machine),
         voter: Option<&mut Operator>,
     ) -> Result<Option<String>, Failure> {
-        if self.token.is_none() || !self.is_managed {
-            return Ok(Some(", which restarts it".to_owned()));
+        if self.token.is_none() || !self.is_as_declared(headscale) {
+            let restarts = self.is_managed || !headscale.uses_policy();
+            return Ok(Some(if restarts { ", which restarts it" } else { ", which adds the regions to its policy" }.to_owned()));
         }
         if let Some(release) = desired.release.as_ref().filter(|_| !self.has_node)
             && Programs::on(&Ssh::to(machine).await?).await?.compare(release) != Comparison::Same
         {
             return Ok(Some(format!(" again, with release {}", release.version)));
         }
-        if !has_managed_settings(&Ssh::to(machine).await?).await? {
+        if self.is_managed && !has_managed_settings(&Ssh::to(machine).await?).await? {
             return Ok(Some(" again, which restarts it, because its `derp` settings were edited".to_owned()));
         }
         let Some(voter) = voter else { return Ok(None) };
@@ -187,7 +202,12 @@ impl Installed {
             let Some(problem) = names_problem(&health) else { return Ok(None) };
             problem
         };
-        Ok(Some(format!(" again, which may restart it, because {why}")))
+        Ok(Some(format!(" again, {}because {why}", if self.is_managed { "which may restart it, " } else { "" })))
+    }
+
+    /// Whether the map reaches Headscale in the declared way.
+    fn is_as_declared(&self, headscale: &Headscale) -> bool {
+        if headscale.uses_policy() { self.uses_policy } else { self.is_managed }
     }
 
     async fn valid_token(&self, operator: &Operator) -> Result<Option<tokens::Created>, Failure> {
@@ -311,8 +331,11 @@ pub(super) async fn install(desired: &Desired, checked: &Observed, operator: &mu
     };
     let record = arguments_record(headscale);
     let mut arguments = vec![LINK_SETTINGS, &desired.name, desired.state.as_deref().unwrap_or_default(), &record];
-    if let Some(choice) = headscale.public_relays.as_deref().or((!installed.is_managed).then_some("drop")) {
-        arguments.extend(["--public-relays", choice]);
+    if !headscale.uses_policy() {
+        arguments.push("--manage");
+        if let Some(choice) = headscale.public_relays.as_deref().or((!installed.is_managed).then_some("drop")) {
+            arguments.extend(["--public-relays", choice]);
+        }
     }
     arguments.extend(headscale.link_arguments.iter().map(String::as_str).filter(|argument| *argument != "--replace"));
     // `obstacle` has checked that an earlier link may be replaced.
@@ -326,7 +349,7 @@ pub(super) async fn install(desired: &Desired, checked: &Observed, operator: &mu
     }
     match outcome {
         // On a rerun, print only the warnings and what was created, instead of the whole summary.
-        Ok(said) if installed.is_managed => {
+        Ok(said) if installed.is_as_declared(headscale) => {
             said.lines().filter(|line| line.to_lowercase().contains("warning") || line.starts_with("created")).for_each(note);
         }
         Ok(said) => note(said.trim_end()),
@@ -336,7 +359,7 @@ pub(super) async fn install(desired: &Desired, checked: &Observed, operator: &mu
                 drop(operator.change_tokens(Action::Revoke(token.id)).await);
             }
             let host = &machine.ssh.host;
-            let text = format!("{failure}\nThat is from `causeway link --manage` on {host}, which `headscale.ssh` asks for");
+            let text = format!("{failure}\nThat is from `causeway link` on {host}, which `headscale.ssh` asks for");
             return Err(Failure::Other { code: failure.code(), text });
         }
     }
@@ -383,10 +406,8 @@ pub(crate) async fn remove(owner: &Owner, fleet_id: &str, machine: &Machine, nod
     let Some(installed) = find(owner, fleet_id, machine).await? else { return Ok(false) };
     let token = installed.token.as_ref().map(Ticket::expose_text).unwrap_or_default();
     let kept = Ssh::to(machine).await?.script_reading(REMOVE, &[LINK_SETTINGS, CONFIG, CONFIG_VARIABLE], &token).await?;
-    if let Some(prefix) = kept.split_whitespace().next() {
-        note(&format!(
-            "warning: the link's API key stays valid: if nothing else uses it, run `headscale apikeys expire --prefix {prefix}`"
-        ));
+    if let Some(revoke) = kept.lines().next().filter(|line| !line.is_empty()) {
+        note(&format!("warning: the link's API key stays valid: if nothing else uses it, run `headscale {revoke}`"));
     }
     if let Some(id) = installed.token_id()
         && let Err(failure) = Fleet::with_reachable(nodes, async |nodes| revoke(&id, nodes).await).await

@@ -8,15 +8,17 @@ use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_rpc::wire::tokens::Answer;
 
 use super::files::{Dirs, Files};
-use super::publisher::Publisher;
+use super::publisher::{Publisher, Route};
 use super::units::Units;
 use super::{FaultRestarts, LinkArgs};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::client::connection::DEFAULT_TIMEOUT;
 use crate::client::token::{LINK_TOKEN_VARIABLE, TokenClient};
-use crate::publish::headscale::api::{Api, KEY_VARIABLE};
-use crate::publish::headscale::local::{Config, create_api_key};
+use crate::publish::api::{Api, KEY_VARIABLE, client_id_in};
+use crate::publish::headscale::cli::Cli;
+use crate::publish::headscale::local::Config;
+use crate::publish::headscale::machines;
 use crate::publish::headscale::manager::link_file;
 use crate::publish::headscale::manager::settings::Settings;
 use crate::publish::sync::{CONFIG_VARIABLE, FAILOVER_VARIABLE, METRICS_VARIABLE, NO_FAULT_RESTARTS_VARIABLE};
@@ -36,6 +38,8 @@ pub(super) struct Link {
     pub(super) local_relays: Vec<String>,
     /// Whether the regions of `local_relays` also have nodes on other servers, which a failover map lists first.
     pub(super) local_relays_have_neighbours: bool,
+    /// This machine has no link to this control server yet.
+    pub(super) is_new: bool,
     is_rerun: bool,
 }
 
@@ -55,7 +59,7 @@ impl Link {
         let mut publisher = Publisher::read(&files);
         let managed = files.manager_settings.exists().then(|| Settings::read(&files.manager_settings)).transpose()?;
 
-        let is_tailscale = args.tailscale || args.token.is_none() && publisher.is_tailscale;
+        let is_tailscale = args.tailscale || args.token.is_none() && publisher.is_tailscale();
         let other = other_link(&publisher, &fleet, is_tailscale).await;
         if let Some(other) = other.as_ref().filter(|_| !args.replace) {
             return Err(anyhow!("{} already links {other}. To end that link, add --replace", files.variables.display()).into());
@@ -63,14 +67,18 @@ impl Link {
         if is_tailscale && managed.is_some() {
             return Err(anyhow!("this link manages Headscale: run `causeway link --unmanage` first").into());
         }
-        if is_tailscale && (args.manage || args.names.is_some()) {
+        if is_tailscale && (args.manage || args.names.is_some() || args.policy.is_some()) {
             return Err(Failure::Usage(
-                "--manage and --names are for Headscale, but this link publishes to Tailscale".to_owned(),
+                "--manage, --policy and --names are for Headscale, but this link publishes to Tailscale".to_owned(),
             ));
+        }
+        if args.manage && matches!(publisher.route, Route::Policy(_)) {
+            return Err(anyhow!("this link writes to Headscale's policy: run `causeway link --unmanage` first").into());
         }
         publisher.set_tailscale(is_tailscale);
 
-        let is_new = other.is_some() || publisher.get(LINK_TOKEN_VARIABLE).is_none() || args.manage && managed.is_none();
+        let is_new = other.is_some() || publisher.get(LINK_TOKEN_VARIABLE).is_none();
+        let gains_failover = is_new || (args.manage || args.policy.is_some()) && managed.is_none();
         // A map has `home_params` once the operator has applied map settings.
         let map = DerpMap::from_json(&answer.map).ok();
         let has_no_settings = map.as_ref().is_some_and(|map| map.home_params.is_none());
@@ -82,7 +90,7 @@ impl Link {
         });
         if args.failover || args.no_failover {
             publisher.set(FAILOVER_VARIABLE, args.failover);
-        } else if is_new && has_no_settings && publisher.get(FAILOVER_VARIABLE).is_none() {
+        } else if gains_failover && has_no_settings && publisher.get(FAILOVER_VARIABLE).is_none() {
             publisher.set(FAILOVER_VARIABLE, true);
         }
         let is_rerun = has_token(&publisher, &fleet.ticket);
@@ -97,6 +105,7 @@ impl Link {
             managed,
             local_relays: answer.on_same_server,
             local_relays_have_neighbours,
+            is_new,
             is_rerun,
         })
     }
@@ -125,10 +134,10 @@ impl Link {
         if let Some(url) = &args.names {
             return self.use_names(url).await;
         }
-        if self.publisher.is_tailscale || self.publisher.get(NO_NAMES_VARIABLE).is_some() {
+        if self.publisher.is_tailscale() || self.publisher.get(NO_NAMES_VARIABLE).is_some() {
             return Ok(());
         }
-        if args.token.is_none() {
+        if args.token.is_none() && args.policy.is_none() {
             if let Some(url) = self.publisher.names.clone()
                 && let Err(failure) = self.use_names(&url).await
             {
@@ -138,7 +147,11 @@ impl Link {
         }
         let mut failure = anyhow!("Headscale's configuration is not on this machine").into();
         let mut unanswered = None;
-        for url in [self.publisher.names.clone(), self.running_headscale().await.url()].into_iter().flatten() {
+        let url = match &self.publisher.route {
+            Route::Policy(url) => Some(url.clone()),
+            _ => self.running_headscale().await.url(),
+        };
+        for url in [self.publisher.names.clone(), url].into_iter().flatten() {
             match self.use_names(&url).await {
                 Ok(()) => return Ok(()),
                 Err(why @ Failure::Usage(_)) => failure = why,
@@ -159,34 +172,46 @@ impl Link {
         Ok(())
     }
 
-    /// Stores `url` as the source of machine names, once Headscale has accepted the API key. If Headscale rejects the stored key,
-    /// as after its expiry, creates a new one.
+    /// Stores `url` as the source of machine names, once Headscale has accepted the credential.
     async fn use_names(&mut self, url: &str) -> Result<(), Failure> {
-        let api = |key: &str| Api::new(url, key, None, DEFAULT_TIMEOUT);
-        let mut rejection = None;
-        if let Some(key) = self.publisher.get(KEY_VARIABLE) {
-            let api = api(key)?;
-            api.check_address()?;
-            match api.machines().await {
-                Err(rejected @ Failure::Usage(_)) if std::env::var_os(KEY_VARIABLE).is_none() => rejection = Some(rejected),
-                outcome => drop(outcome?),
-            }
-        }
-        if rejection.is_some() || self.publisher.get(KEY_VARIABLE).is_none() {
-            let created = create_api_key("headscale".as_ref(), self.publisher.get(CONFIG_VARIABLE)).await;
-            let key = created.map_err(|error| rejection.unwrap_or_else(|| error.into()))?;
-            self.publisher.set(KEY_VARIABLE, &key);
-            note("created a Headscale API key for reading the machines' names; it stays on this machine");
-            api(&key)?.machines().await?;
-        }
+        self.provide_key("--names", url, async |api| machines::list(api).await.map(drop)).await?;
         self.publisher.names = Some(url.trim().to_owned());
         self.publisher.unset(NO_NAMES_VARIABLE);
         Ok(())
     }
+
+    /// Makes sure that the link's credential passes `test` at the Headscale at `url`, which is the value of `flag`. Creates a new
+    /// one if there is none, or if Headscale rejects the stored one, as after its expiry.
+    pub(super) async fn provide_key(
+        &mut self,
+        flag: &'static str,
+        url: &str,
+        test: impl AsyncFn(&Api) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let api = |key: &str| Api::headscale(flag, url, key, None, DEFAULT_TIMEOUT);
+        let mut rejection = None;
+        if let Some(key) = self.publisher.get(KEY_VARIABLE) {
+            let api = api(key)?;
+            api.check_address()?;
+            match test(&api).await {
+                Err(rejected @ Failure::Usage(_)) if std::env::var_os(KEY_VARIABLE).is_none() => rejection = Some(rejected),
+                outcome => return outcome,
+            }
+        }
+        let (cli, scopes) =
+            (Cli { program: "headscale".as_ref(), config: self.publisher.get(CONFIG_VARIABLE) }, self.publisher.scopes());
+        let key = cli.create_credential(scopes).await.map_err(|error| rejection.unwrap_or_else(|| error.into()))?;
+        self.publisher.set(KEY_VARIABLE, &key);
+        note(&match client_id_in(&key) {
+            Some(id) => format!("created a Headscale OAuth client ({id}) with the scopes {scopes}; it stays on this machine"),
+            None => "created a Headscale API key for reading the machines' names; it stays on this machine".to_owned(),
+        });
+        test(&api(&key)?).await
+    }
 }
 
 pub(super) fn set_variables(publisher: &mut Publisher, args: &LinkArgs) -> anyhow::Result<()> {
-    let credentials = if publisher.is_tailscale { "TAILSCALE_" } else { KEY_VARIABLE };
+    let credentials = if publisher.is_tailscale() { "TAILSCALE_" } else { KEY_VARIABLE };
     let is_passed_on = |name: &str| {
         name.starts_with(credentials)
             || ["HTTPS_PROXY", "NO_PROXY", "SSL_CERT_FILE", causeway_dial::shortcut::VARIABLE].contains(&name)
@@ -217,8 +242,9 @@ pub(super) fn set_variables(publisher: &mut Publisher, args: &LinkArgs) -> anyho
 
 /// The token of this machine's only link.
 fn stored_token(dirs: &Dirs, args: &LinkArgs) -> Result<TokenClient, Failure> {
+    let uses_policy = |files: &Files| matches!(Publisher::read(files).route, Route::Policy(_));
     let mut links = dirs.links();
-    links.retain(|files| !args.unmanage || files.manager_settings.exists());
+    links.retain(|files| !args.unmanage || files.manager_settings.exists() || uses_policy(files));
     let problem = match &links[..] {
         [only] => return TokenClient::new(Kind::Link, Publisher::read(only).get(LINK_TOKEN_VARIABLE).unwrap_or_default()),
         [] if args.unmanage => "no link on this machine manages Headscale".to_owned(),
@@ -262,9 +288,9 @@ fn has_token(publisher: &Publisher, ticket: &Ticket) -> bool {
 async fn other_link(stored: &Publisher, fleet: &TokenClient, is_tailscale: bool) -> Option<String> {
     let old = Ticket::parse(Kind::Link, stored.get(LINK_TOKEN_VARIABLE)?).ok()?;
     let relay = old.address().places().first()?;
-    let server = if stored.is_tailscale { "Tailscale" } else { "Headscale" };
+    let server = if stored.is_tailscale() { "Tailscale" } else { "Headscale" };
     // Different fleet IDs are not conclusive: a restored fleet has a new ID, but still accepts its old link tokens.
-    let is_same = stored.is_tailscale == is_tailscale
+    let is_same = stored.is_tailscale() == is_tailscale
         && (old.address().digest == fleet.ticket.address().digest || fleet.accepts(&old).await);
     (!is_same).then(|| format!("the fleet at {relay} to {server}"))
 }

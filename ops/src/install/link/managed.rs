@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::account::Account;
 use super::choices::Link;
-use super::publisher::{exec, outcome};
-use super::{LinkArgs, PublicRelays, public_relays, summary, units};
+use super::publisher::{Publisher, Route, exec, outcome};
+use super::{LinkArgs, PublicRelays, public_relays, service, summary, units};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
 use crate::base::signals::interrupted;
@@ -21,9 +21,7 @@ use crate::publish::headscale::manager::settings::{self, Settings};
 use crate::publish::headscale::manager::switch::{Edit, remove_files};
 use crate::publish::headscale::manager::{Manager, link_file};
 use crate::publish::map::Kind as RegionKind;
-use crate::publish::sync::{
-    CONFIG_VARIABLE, FAILOVER_VARIABLE, MANAGER_VARIABLE, METRICS_VARIABLE, NO_FAULT_RESTARTS_VARIABLE, PUBLIC_MAP_VARIABLE,
-};
+use crate::publish::sync::{CONFIG_VARIABLE, FAILOVER_VARIABLE, MANAGER_VARIABLE, METRICS_VARIABLE, PUBLIC_MAP_VARIABLE};
 
 const UNMANAGE_PAUSE: &str = "warning: a client whose home region leaves the map has no relayed traffic until it has chosen \
     another, which takes up to 30 s if it is busy";
@@ -98,14 +96,14 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     let keeper = summary::keeper(&link, retried.is_some());
     let status = manager.status().clone();
     let Some(units) = &link.units else {
-        summary::print(&link, &keeper, Some(&status), output)?;
+        summary::print(&link, &keeper, Some(&status), output).await?;
         return run_in_foreground(&link, manager, &stop).await;
     };
     // Release the manager's lock, so that its service can take it.
     drop(manager);
     units::start(&units.manager).await?;
     units::start(&units.link).await?;
-    summary::print(&link, &keeper, Some(&status), output)?;
+    summary::print(&link, &keeper, Some(&status), output).await?;
     if status.problem.is_some() {
         return Err(anyhow!("the link is installed, but new maps do not reach Headscale until that warning is resolved").into());
     }
@@ -207,14 +205,36 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
             return Err(Failure::Usage("--public-relays fallback needs --manage: with --unmanage, pass keep or drop".to_owned()));
         }
     };
+    let former = link.publisher.clone();
+    link.publisher.forget_manager();
+    release(&mut link, args, former, &settings, restores_public_relays).await?;
+    if args.dry_run {
+        return Ok(());
+    }
+    if link.headscale().reads(&link.files.map) == Some(false) {
+        note("warning: clients no longer get the fleet's regions, and use Headscale's other relays");
+    }
+    service::resume_unmanaged(&link, output).await
+}
+
+/// Undoes the edit of Headscale's configuration, removes the manager, and stores the link's new settings. `former` is the publisher
+/// that has supplied the manager. Leaves the link's service stopped.
+pub(super) async fn release(
+    link: &mut Link,
+    args: &LinkArgs,
+    mut former: Publisher,
+    settings: &Settings,
+    restores_public_relays: bool,
+) -> Result<(), Failure> {
     // Headscale may have been removed.
-    let preview = if settings.config.exists() { Some(Edit::unmanaging(&settings, restores_public_relays).await?) } else { None };
+    let preview = if settings.config.exists() { Some(Edit::unmanaging(settings, restores_public_relays).await?) } else { None };
     if let Some(preview) = &preview {
         preview.show();
         let has_public_ids = link_file::read(&link.files.map)
             .is_ok_and(|map| map.regions.values().any(|region| region.kind() != RegionKind::Fleet));
         let regains_public_map = restores_public_relays && settings.removed_public_map().is_some();
-        if !preview.lists(&link.files.map) || has_public_ids && !regains_public_map {
+        let loses_fleet = link.publisher.route == Route::File && !preview.lists(&link.files.map);
+        if loses_fleet || has_public_ids && !regains_public_map {
             note(UNMANAGE_PAUSE);
         }
     }
@@ -222,41 +242,25 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
         return Ok(());
     }
 
-    use_account(&mut link, args).await?;
-    link.publisher.unset(PUBLIC_MAP_VARIABLE);
-    link.publisher.unset(NO_FAULT_RESTARTS_VARIABLE);
-    // Copy the publisher before `MANAGER_VARIABLE` is unset. Without that variable, it would mistake the manager's copy of the
-    // map for an unrelated map.
-    let mut plain = link.publisher.clone();
-    plain.set(FAILOVER_VARIABLE, false);
-    link.publisher.unset(MANAGER_VARIABLE);
+    use_account(link, args).await?;
+    // `MANAGER_VARIABLE` stays set. Without it, the publisher would mistake the manager's copy of the map for an unrelated map.
+    former.account.clone_from(&link.publisher.account);
+    former.unset(PUBLIC_MAP_VARIABLE);
+    former.set(FAILOVER_VARIABLE, false);
     // From here on, a signal must not leave the change half done.
     interrupted()?;
     let change = async {
         if let Some(preview) = &preview {
             // The manager's service may have restarted Headscale since the preview.
-            let mut edit = Edit::unmanaging(&settings, restores_public_relays).await?.matching(preview)?;
-            Manager::open(settings.clone())?.release(&mut edit, plain.run_once()).await?;
+            let mut edit = Edit::unmanaging(settings, restores_public_relays).await?.matching(preview)?;
+            Manager::open(settings.clone())?.release(&mut edit, former.run_once()).await?;
         }
         link.publisher.write(&link.files.variables)?;
-        Ok(remove_files(&settings, &link.files.manager_settings)?)
+        Ok(remove_files(settings, &link.files.manager_settings)?)
     };
     units::stop_for(link.units.as_ref(), change).await?;
-    if link.headscale().reads(&link.files.map) == Some(false) {
-        note("warning: clients no longer get the fleet's regions, and use Headscale's other relays");
+    if let Some(units) = &link.units {
+        units::disable(&units.manager).await?;
     }
-    let keeper = match &link.units {
-        Some(units) => {
-            units::disable(&units.manager).await?;
-            units::start(&units.link).await?;
-            summary::keeper(&link, false)
-        }
-        None => {
-            // Publish once, to report to the fleet what Headscale now serves. The result is ignored: the command prints its own
-            // errors, and the change is already made.
-            drop(link.publisher.run_once().await);
-            "Run `causeway link` to keep the map current.".to_owned()
-        }
-    };
-    Ok(summary::print(&link, &format!("Headscale is no longer managed. {keeper}"), None, output)?)
+    Ok(())
 }

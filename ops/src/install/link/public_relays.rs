@@ -8,9 +8,8 @@ use super::{LinkArgs, PublicRelays};
 use crate::base::prompt;
 use crate::publish::headscale::local::{Config, is_public_map};
 use crate::publish::headscale::manager::settings::Settings;
+use crate::publish::headscale::running::DEFAULT_PUBLIC_MAP;
 use crate::publish::sync::PUBLIC_MAP_VARIABLE;
-
-const DEFAULT_PUBLIC_MAP: &str = "https://controlplane.tailscale.com/derpmap/default";
 
 const QUESTION: &str = "\
 Headscale will be restarted now, and whenever the map changes. A restart can withdraw subnet routes for a moment, and reset

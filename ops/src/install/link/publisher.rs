@@ -14,13 +14,25 @@ use super::account::Account;
 use super::files::Files;
 use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
-use crate::publish::sync::DROPPED_REGIONS_VARIABLE;
+use crate::publish::headscale::cli::{NAMES_SCOPES, POLICY_SCOPES};
+use crate::publish::sync::{DROPPED_REGIONS_VARIABLE, MANAGER_VARIABLE, NO_FAULT_RESTARTS_VARIABLE, PUBLIC_MAP_VARIABLE};
 
 const OPTIONS_VARIABLE: &str = "OPTIONS";
 
+/// How the map reaches the control server.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) enum Route {
+    /// A file that Headscale or its manager reads.
+    #[default]
+    File,
+    /// The policy of the Headscale at this URL.
+    Policy(String),
+    Tailscale,
+}
+
 #[derive(Clone, Default)]
 pub(super) struct Publisher {
-    pub(super) is_tailscale: bool,
+    pub(super) route: Route,
     /// The URL of the Headscale server from which machine names are read.
     pub(super) names: Option<String>,
     /// The account that runs the command, if it is not this user.
@@ -42,7 +54,11 @@ impl Publisher {
         let pairs = words.iter().filter_map(|word| word.split_once('='));
         let mut variables: BTreeMap<_, _> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let options = variables.remove(OPTIONS_VARIABLE).unwrap_or_default();
-        let mut publisher = Self { is_tailscale: options.starts_with("--tailscale"), variables, ..Self::new(files.map.clone()) };
+        let route = match options.split_whitespace().next().unwrap_or_default() {
+            "--tailscale" => Route::Tailscale,
+            first => first.strip_prefix("--policy=").map_or(Route::File, |url| Route::Policy(url.to_owned())),
+        };
+        let mut publisher = Self { route, variables, ..Self::new(files.map.clone()) };
         for option in options.strip_prefix(&publisher.destination()).unwrap_or_default().split_whitespace() {
             match option.strip_prefix("--names=") {
                 Some(url) => publisher.names = Some(url.to_owned()),
@@ -83,10 +99,24 @@ impl Publisher {
         }
     }
 
+    /// Unsets the variables that only a link with a manager has.
+    pub(super) fn forget_manager(&mut self) {
+        [MANAGER_VARIABLE, PUBLIC_MAP_VARIABLE, NO_FAULT_RESTARTS_VARIABLE].into_iter().for_each(|name| self.unset(name));
+    }
+
+    pub(super) fn is_tailscale(&self) -> bool {
+        self.route == Route::Tailscale
+    }
+
+    /// The OAuth scopes that a credential for Headscale needs.
+    pub(super) const fn scopes(&self) -> &'static str {
+        if matches!(self.route, Route::Policy(_)) { POLICY_SCOPES } else { NAMES_SCOPES }
+    }
+
     /// Selects Tailscale or Headscale as the control server. A switch discards the options for the previous one.
     pub(super) fn set_tailscale(&mut self, is_tailscale: bool) {
-        if self.is_tailscale != is_tailscale {
-            self.is_tailscale = is_tailscale;
+        if self.is_tailscale() != is_tailscale {
+            self.route = if is_tailscale { Route::Tailscale } else { Route::File };
             self.names = None;
             self.other_options.clear();
         }
@@ -117,7 +147,11 @@ impl Publisher {
     }
 
     fn destination(&self) -> String {
-        if self.is_tailscale { "--tailscale".to_owned() } else { format!("--headscale={}", self.map_file.display()) }
+        match &self.route {
+            Route::File => format!("--headscale={}", self.map_file.display()),
+            Route::Policy(url) => format!("--policy={url}"),
+            Route::Tailscale => "--tailscale".to_owned(),
+        }
     }
 
     fn watch_options(&self) -> Vec<String> {

@@ -8,7 +8,7 @@ use causeway_proto::tx3::Place;
 use causeway_rpc::wire::monitor::MapLink;
 
 use super::files::{Dirs, Files};
-use super::publisher::Publisher;
+use super::publisher::{Publisher, Route};
 use super::units::Units;
 use crate::base::{quote, web};
 use crate::client::token::LINK_TOKEN_VARIABLE;
@@ -39,7 +39,7 @@ impl LocalLinks {
         self.save(&files, &publisher, "the new address").await.map(Some)
     }
 
-    /// Points this machine's links at Headscale's new URL for machine names, and returns messages for the operator. `old` and
+    /// Points this machine's links at Headscale's new URL, and returns messages for the operator. `old` and
     /// `new` both end in `/verify`.
     pub(crate) async fn follow_headscale(
         &self,
@@ -57,12 +57,17 @@ impl LocalLinks {
         let links: Vec<_> = self.all().filter(|(.., ticket)| belongs_to(ticket, fleet_id, reporting)).collect();
         if links.is_empty() {
             let command = format!("causeway link --names {}", quote::shell(new));
-            return Ok(vec![format!("If a link reads the machines' names from the old URL, run `{command}` on its server.")]);
+            return Ok(vec![format!(
+                "If a link reads the machines' names from the old URL, run `{command}` on its server; one that writes to the policy needs the URL after `--policy` too."
+            )]);
         }
         let mut done = Vec::new();
         for (files, mut publisher, _) in links {
-            if publisher.names.as_ref().is_some_and(|url| web::secure_url(url.trim_end_matches('/')) == web::secure_url(old)) {
-                publisher.names = Some(new.to_owned());
+            let policy = if let Route::Policy(url) = &mut publisher.route { Some(url) } else { None };
+            let mut outdated = Vec::from_iter(publisher.names.iter_mut().chain(policy));
+            outdated.retain(|url| web::secure_url(url.trim_end_matches('/')) == web::secure_url(old));
+            if !outdated.is_empty() {
+                outdated.into_iter().for_each(|url| new.clone_into(url));
                 done.push(self.save(&files, &publisher, "Headscale's new URL").await?);
             }
         }

@@ -8,8 +8,8 @@ use causeway_secret_file::input;
 
 use super::account::Account;
 use super::choices::Link;
-use super::publisher::exec;
-use super::{LinkArgs, managed, summary, supervisor, units};
+use super::publisher::{Route, exec};
+use super::{LinkArgs, managed, policy, summary, supervisor, units};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 
@@ -26,9 +26,23 @@ pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
     if let Some((program, arguments)) = args.command.split_first() {
         return Box::pin(supervisor::run(args, program, arguments)).await;
     }
+    if args.policy.is_some() && args.public_relays.is_some() {
+        return Err(Failure::Usage(
+            "--policy changes only the fleet's regions: omit --public-relays. To use only your relays, then add \
+             `\"OmitDefaultRegions\": true` to the policy's `derpMap`"
+                .to_owned(),
+        ));
+    }
     let mut link = Link::choose(args).await?;
     if args.unmanage {
-        return managed::unmanage(link, args, output).await;
+        let Route::Policy(url) = link.publisher.route.clone() else { return managed::unmanage(link, args, output).await };
+        policy::leave(&mut link, args, &url).await?;
+        return if args.dry_run { Ok(()) } else { resume_unmanaged(&link, output).await };
+    }
+    if let Some(url) = policy::choose(&mut link, args).await? {
+        policy::switch(&mut link, args, url).await?;
+    } else if let Route::Policy(url) = link.publisher.route.clone() {
+        policy::log_in(&mut link, args, &url).await?;
     }
     if args.manage || link.managed.is_some() {
         return managed::set_up(link, args, output).await;
@@ -45,8 +59,23 @@ pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
         Account::find_or_create().await?;
         units::start(&units.link).await?;
     }
-    summary::print(&link, &summary::keeper(&link, retried.is_some()), None, output)?;
+    summary::print(&link, &summary::keeper(&link, retried.is_some()), None, output).await?;
     if link.units.is_some() { retried.map_or(Ok(()), Err) } else { Err(exec(&mut link.publisher.watch()?)) }
+}
+
+/// Starts the link's service after `--unmanage`, and prints the summary.
+pub(super) async fn resume_unmanaged(link: &Link, output: &mut Output<'_>) -> Result<(), Failure> {
+    link.dirs.create(false)?;
+    let keeper = if let Some(units) = &link.units {
+        units::start(&units.link).await?;
+        summary::keeper(link, false)
+    } else {
+        // Publish once, to report to the fleet what Headscale now serves. The result is ignored: the command prints its own
+        // errors, and the change is already made.
+        drop(link.publisher.run_once().await);
+        "Run `causeway link` to keep the map current.".to_owned()
+    };
+    Ok(summary::print(link, &format!("Headscale is no longer managed. {keeper}"), None, output).await?)
 }
 
 /// Copies this executable into `dir`. An identical copy is left alone, so that a link running from it is not disturbed.

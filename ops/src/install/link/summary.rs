@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 use std::io;
 
 use super::choices::Link;
+use super::policy::is_in_database;
+use super::publisher::Route;
 use crate::base::output::{Output, one_line};
 use crate::observe::advice::ORDER_UNKNOWN;
+use crate::publish::api::POLICY_IN_FILE;
 use crate::publish::headscale::local::is_public_map;
 use crate::publish::headscale::manager::link_file;
 use crate::publish::headscale::manager_status::ManagerStatus;
@@ -14,6 +17,10 @@ use crate::publish::sync::{FAILOVER_VARIABLE, NO_FAULT_RESTARTS_VARIABLE, PUBLIC
 
 const TAILSCALE: &str = "`tailscale netcheck` now lists the fleet's regions.\n\
     Tailscale does not support custom relays for features across tailnets, such as shared machines.";
+const POLICY: &str = "The fleet's regions are in Headscale's policy, so a new map needs no restart; `causeway link --unmanage` \
+    removes them.";
+const POLICY_OFFERED: &str = "`causeway link --policy` gives failover between regions without any restart, by adding the fleet's \
+    regions to Headscale's policy.";
 const PUBLIC_RELAYS: &str = "Clients may prefer Tailscale's public relays, as long as `derp.urls` lists them.";
 const RESTART_COST: &str = "A restart can withdraw subnet routes for a moment, and reset connections through redundant subnet \
     routers. `--fault-restarts forbid` makes restarts rarer.";
@@ -28,18 +35,22 @@ const ONE_REGION: &str = "Warning: clients now have only one region that answers
 const NOT_CHOSEN: &str = "The map follows the fleet's map settings. `causeway link --failover` adds failover between regions.";
 
 /// Prints the summary. `keeper` is its first sentence.
-pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, output: &mut Output<'_>) -> io::Result<()> {
-    let is_tailscale = link.publisher.is_tailscale;
+pub(super) async fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, output: &mut Output<'_>) -> io::Result<()> {
+    let (is_tailscale, has_file) = (link.publisher.is_tailscale(), link.publisher.route == Route::File);
     let choice = link.publisher.get(FAILOVER_VARIABLE);
-    let headscale = link.headscale();
+    let headscale = if is_tailscale { link.headscale() } else { link.running_headscale().await };
     let mut lines = vec![keeper.to_owned()];
     let obstacle = if is_tailscale {
         lines.push(TAILSCALE.to_owned());
+        None
+    } else if !has_file {
+        lines.push(POLICY.to_owned());
         None
     } else if let Some(status) = manager {
         let forbids_fault_restarts = link.publisher.get(NO_FAULT_RESTARTS_VARIABLE).is_some();
         lines.push("Headscale is restarted when the map changes; `causeway link --unmanage` undoes that.".to_owned());
         lines.push(if forbids_fault_restarts { NO_FAULT_RESTARTS } else { RESTART_COST }.to_owned());
+        lines.extend((headscale.running.is_since_0_30 && is_in_database(&headscale)).then(|| POLICY_OFFERED.to_owned()));
         lines.push(served(status));
         lines.extend((stun_regions(link, status) == 1).then(|| ONE_REGION.to_owned()));
         lines.extend(link.publisher.get(PUBLIC_MAP_VARIABLE).map(|_| fallback(link)));
@@ -50,7 +61,11 @@ pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, 
         status.order_problem.as_ref().map(|problem| format!("There is no failover between regions, because {problem}."))
     } else {
         lines.push(headscale.next_step(&link.files.map));
-        Some(UNMANAGED.to_owned())
+        Some(match (headscale.running.is_since_0_30, is_in_database(&headscale)) {
+            (true, true) => POLICY_OFFERED.to_owned(),
+            (true, false) => POLICY_IN_FILE.to_owned(),
+            (false, _) => UNMANAGED.to_owned(),
+        })
     };
     if !is_tailscale && headscale.list("derp.urls").iter().any(|url| is_public_map(url)) {
         lines.push(PUBLIC_RELAYS.to_owned());
@@ -68,8 +83,9 @@ pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, 
     let linked = serde_json::json!({
         "network": link.files.network,
         "service": link.units.as_ref().map(|units| &units.link),
-        "map_file": (!is_tailscale).then_some(&link.files.map),
+        "map_file": has_file.then_some(&link.files.map),
         "managed": manager.is_some(),
+        "policy": !has_file,
         "failover": has_failover,
         "on_same_server": link.local_relays,
     });

@@ -12,18 +12,19 @@ use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow, ensure};
 use causeway_secret_file::atomic_file;
 use futures::{FutureExt, StreamExt};
 use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
 use self::publishing::Publishing;
-use super::{LinkArgs, PublicRelays};
+use super::{LinkArgs, PublicRelays, policy};
 use crate::base::failure::Failure;
 use crate::base::files::make_private_dir;
 use crate::base::output::note;
 use crate::base::signals;
+use crate::publish::headscale::cli::Cli;
 use crate::publish::headscale::local::Config;
 use crate::publish::headscale::manager::child::Child;
 use crate::publish::headscale::manager::settings::Settings;
@@ -35,7 +36,8 @@ const SIGNALLED: i32 = 128;
 
 struct Link<'a> {
     config: Config,
-    manager: Manager,
+    /// `None` with `--policy`.
+    manager: Option<Manager>,
     publishing: Publishing<'a>,
 }
 
@@ -94,8 +96,25 @@ async fn prepare<'a>(
             return Ok(None);
         }
         let file = Config::read(args.headscale_config.as_deref().or_else(|| config_option(arguments))).file;
-        let config = Config::load(&std::path::absolute(file)?).context("--headscale-config")?.with_own_variables();
+        let mut config = Config::load(&std::path::absolute(file)?).context("--headscale-config")?.with_own_variables();
+        config.running.add_release(&Cli { program, config: None }.version().await);
         let mut settings = settings(args, &config)?;
+        if args.policy.is_some() {
+            // Only `--public-relays drop` overrides a setting. Headscale then needs a placeholder to start without its policy.
+            make_dirs(&settings)?;
+            if settings.drops_public_relays {
+                supervision::write_placeholder(&settings.copy())?;
+                headscale = child(supervision::variables(&config, &mut settings)?);
+            }
+            ensure!(
+                args.public_relays != Some(PublicRelays::Fallback),
+                "a policy cannot hold a fallback: pass --public-relays keep or drop"
+            );
+            ensure!(config.running.is_since_0_30, "--policy needs Headscale 0.30 or later");
+            policy::check_mode(&config).map_err(|failure| anyhow!("{failure}"))?;
+            let publishing = Publishing::new(args, program, &config, settings, &[])?;
+            return Ok(Some(Link { config, manager: None, publishing }));
+        }
         let managed = child(supervision::variables(&config, &mut settings)?);
         settings.child = Some(Arc::clone(&managed));
         let manager = open(&settings, &config).await;
@@ -105,7 +124,7 @@ async fn prepare<'a>(
         }
         let manager = manager?;
         let publishing = Publishing::new(args, program, &config, settings, &manager.dropped_regions())?;
-        Ok(Some(Link { config, manager, publishing }))
+        Ok(Some(Link { config, manager: Some(manager), publishing }))
     }
     .await;
     (headscale, link)
@@ -132,10 +151,13 @@ fn default_dir(config: &Config) -> Option<PathBuf> {
     Some(atomic_file::parent(&config.file).join(config.text("noise.private_key_path")?).with_file_name("causeway"))
 }
 
+fn make_dirs(settings: &Settings) -> anyhow::Result<()> {
+    let mut dirs = [&settings.link_file, &settings.status_file].into_iter().map(|file| atomic_file::parent(file));
+    dirs.try_for_each(make_private_dir).context("pass --dir, with a writable volume")
+}
+
 async fn open(settings: &Settings, config: &Config) -> anyhow::Result<Manager> {
-    for file in [&settings.link_file, &settings.status_file] {
-        make_private_dir(atomic_file::parent(file)).context("pass --dir, with a writable volume")?;
-    }
+    make_dirs(settings)?;
     let mut manager = Manager::open(settings.clone())?;
     manager.prepare_start(config).await?;
     Ok(manager)
@@ -151,16 +173,22 @@ fn config_option(arguments: &[OsString]) -> Option<&Path> {
 
 impl Link<'_> {
     /// Returns when Headscale has exited, other than for a restart.
-    async fn run(mut self, headscale: &Child) {
+    async fn run(self, headscale: &Child) {
+        let Some(mut manager) = self.manager else {
+            tokio::select! {
+                _ = headscale.wait() => return,
+                never = self.publishing.run() => match never {},
+            }
+        };
         let starting = headscale.starting.lock().await;
-        self.manager.await_start(&self.config).await;
+        manager.await_start(&self.config).await;
         drop(starting);
         // Run the manager once before the publisher starts, because the first map depends on the manager's status file.
-        self.manager.step().await;
+        manager.step().await;
         let never = CancellationToken::new();
         tokio::select! {
             biased;
-            () = self.manager.run(&never) => {}
+            () = manager.run(&never) => {}
             never = self.publishing.run() => match never {},
         }
     }

@@ -157,7 +157,7 @@ mod tests {
         let node = serde_json::json!({ "Name": "a", "RegionID": 901, "HostName": "a.example.com" });
         let json = serde_json::json!({ "Regions": { "901": { "RegionID": 901, "RegionCode": "a", "RegionName": "A", "Nodes": [node] } } });
         let policy =
-            crate::publish::tailscale::policy::with_regions("{}", "relay", &serde_json::from_value(json.clone()).expect("a map"));
+            crate::publish::policy::text::with_regions("{}", "relay", &serde_json::from_value(json.clone()).expect("a map"));
         for text in [crate::publish::headscale::for_headscale(&json), policy.expect("a policy")] {
             let (check, regions) = examine(&MapFile { source: "-", bytes: text.as_bytes() });
             assert!(check.code != Some(Code::MapInvalid) && regions[0][0].name == "a", "{check:?}");

@@ -74,6 +74,14 @@ impl DebugPage {
     }
 }
 
+/// Reads the release from the web server of the Headscale at `url`.
+pub(crate) async fn version_page(url: &str) -> Option<String> {
+    let url: Url = url.parse().ok()?;
+    let request = web::client(&url, None, TIMEOUT).ok()?.get(web::below(&url, ["version"]));
+    let (status, _, body) = web::send("Headscale", request, causeway_secret_file::input::SMALL).await.ok()?;
+    status.is_success().then(|| String::from_utf8_lossy(&body).into_owned())
+}
+
 fn parse(json: &[u8]) -> anyhow::Result<Map> {
     let page: Page = serde_json::from_slice(json)?;
     ensure!(page.total_regions == page.regions.len(), "it does not list all regions");

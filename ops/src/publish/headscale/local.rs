@@ -1,6 +1,5 @@
 //! Reads the configuration of the Headscale server on this machine.
 
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -12,8 +11,8 @@ use causeway_secret_file::{atomic_file, input};
 use reqwest::Url;
 use serde_json::Value;
 
-use super::debug_page::DebugPage;
-use super::running::Running;
+use super::debug_page::{DebugPage, version_page};
+use super::running::{Running, spellings};
 use crate::base::{quote, text};
 use crate::publish::other_regions::OtherRegion;
 
@@ -55,10 +54,16 @@ impl Config {
     }
 
     /// Adds the running server's settings from its debug page, which is at `metrics_url` or else at the file's metrics listener.
+    /// Without that page, asks the server for its release, on which its defaults depend.
     pub(crate) async fn with_debug_page(mut self, metrics_url: Option<&str>) -> Self {
         let url = metrics_url.and_then(|url| url.parse().ok()).or_else(|| self.metrics_url());
         if let Some(Ok(page)) = url.as_ref().map(DebugPage::new) {
             self.running = page.settings().await;
+        }
+        if !self.running.has_page()
+            && let Some(url) = self.url()
+        {
+            self.running.add_release(&version_page(&url).await.unwrap_or_default());
         }
         self
     }
@@ -110,13 +115,15 @@ impl Config {
 
     /// The value at a key such as `derp.paths`.
     fn get(&self, key: &str) -> Option<&Value> {
-        self.running.get(key).or_else(|| self.written(key))
+        self.running.get(key).or_else(|| self.written(key).filter(|value| !value.is_null())).or(self.running.default_of(key))
     }
 
     /// The value of `key` in the file. Like Headscale, this ignores the case of keys.
     fn written(&self, key: &str) -> Option<&Value> {
-        key.split('.').try_fold(&self.settings, |value, part| {
-            value.as_object()?.iter().find(|(name, _)| name.eq_ignore_ascii_case(part)).map(|(_, value)| value)
+        spellings(key).find_map(|key| {
+            key.split('.').try_fold(&self.settings, |value, part| {
+                value.as_object()?.iter().find(|(name, _)| name.eq_ignore_ascii_case(part)).map(|(_, value)| value)
+            })
         })
     }
 
@@ -154,7 +161,7 @@ impl Config {
 
     /// Whether its main listener has TLS, and not only a proxy in front of it.
     pub(crate) fn has_tls(&self) -> bool {
-        ["tls_cert_path", "tls_letsencrypt_hostname"].iter().any(|key| self.text(key).is_some())
+        ["tls.cert_path", "tls.acme.hostname"].iter().any(|key| self.text(key).is_some())
     }
 
     /// Where this machine reaches its main listener.
@@ -209,14 +216,35 @@ impl Config {
         (regions, is_complete)
     }
 
+    /// As [`Self::other_regions`], without every map file that Causeway has generated.
+    pub(crate) fn foreign_regions(&self) -> Vec<OtherRegion> {
+        let mut regions = self.other_regions(Path::new("")).0;
+        regions.retain(|other| !text::read(Path::new(&other.source)).is_ok_and(|map| map.starts_with(super::HEADER)));
+        regions
+    }
+
+    /// Whether Headscale has any source of regions. It does not start without a region.
+    pub(crate) fn has_map(&self) -> bool {
+        !self.list("derp.urls").is_empty() || !self.list("derp.paths").is_empty() || self.embedded_region().is_some()
+    }
+
     fn embedded_region(&self) -> Option<OtherRegion> {
-        if !self.flag("derp.server.enabled")? || self.flag("derp.server.automatically_add_embedded_derp_region") == Some(false) {
+        if !self.flag("derp.server.enabled")? || self.flag("derp.server.add_region_to_map") == Some(false) {
             return None;
         }
         let id = self.get("derp.server.region_id")?;
         let region_id = RegionId(id.as_u64().or_else(|| id.as_str()?.parse().ok())?);
         let source = format!("`derp.server.region_id` of {}", self.origin("derp.server.region_id"));
         Some(OtherRegion { source, region: Region { region_id, ..Region::default() } })
+    }
+
+    /// How often Headscale reads its maps again. `None` if it does not.
+    pub(crate) fn refresh_interval(&self) -> Option<&str> {
+        // Rely on `derp.auto_update_enabled` only if it is set explicitly, because its default differs between releases.
+        if self.flag("derp.auto_update_enabled") == Some(true) {
+            return Some(self.text("derp.update_frequency").unwrap_or("3h"));
+        }
+        self.text("derp.refresh_interval").filter(|interval| interval.contains(|c: char| ('1'..='9').contains(&c)))
     }
 
     /// What the operator must do so that Headscale serves the map in `file`.
@@ -229,14 +257,8 @@ impl Config {
             let paths = quote::yaml(&paths.into());
             format!("Next, set this under `derp:` in {}, and restart Headscale:\n\n  paths: {paths}\n", self.file.display())
         };
-        // Rely on automatic updates only if they are set explicitly, because the default differs between Headscale's releases.
-        if self.flag("derp.auto_update_enabled") == Some(true) {
-            let interval = self.text("derp.update_frequency").unwrap_or("3h");
-            return format!("{step}\nHeadscale sees a new region at a restart, or within {interval} (`derp.update_frequency`).");
-        }
-        format!(
-            "{step}\nHeadscale sees a new region at a restart, or with `derp.auto_update_enabled` within `derp.update_frequency`."
-        )
+        let refresh = self.refresh_interval().map(|interval| format!(", or within {interval}")).unwrap_or_default();
+        format!("{step}\nHeadscale sees a new region at a restart{refresh}.")
     }
 }
 
@@ -248,7 +270,9 @@ fn find_config() -> PathBuf {
     let in_dir = |dir: PathBuf| ["config.json", "config.yaml", "config.yml"].map(|name| dir.join(name));
     let installed = dirs.into_iter().flatten().flat_map(in_dir).find(|file| file.exists());
     // Other programs use these file names too, so check the content of a file in the current directory.
-    let is_headscales = |file: &PathBuf| Config::load(file).is_ok_and(|config| config.get("noise").is_some());
+    let is_headscales = |file: &PathBuf| {
+        Config::load(file).is_ok_and(|config| ["noise", "server_url"].iter().any(|key| config.get(key).is_some()))
+    };
     let found = installed.or_else(|| in_dir(std::env::current_dir().ok()?).into_iter().find(is_headscales));
     found.unwrap_or_else(|| Path::new(CONFIG_DIR).join("config.yaml"))
 }
@@ -279,23 +303,4 @@ pub(super) fn read_map(file: &Path) -> anyhow::Result<DerpMap> {
         (None, Some(error)) if !is_empty() => bail!("{error}"),
         (map, _) => Ok(map.unwrap_or_default()),
     }
-}
-
-/// Creates an API key with Headscale's own CLI.
-pub(crate) async fn create_api_key(program: &OsStr, config: Option<&str>) -> anyhow::Result<String> {
-    let mut command = tokio::process::Command::new(program);
-    command.env("HEADSCALE_DISABLE_CHECK_UPDATES", "true").kill_on_drop(true);
-    if let Some(config) = config {
-        command.env("HEADSCALE_CONFIG", config);
-    }
-    let created =
-        command.args(["apikeys", "create", "--expiration", "3650d"]).output().await.context("failed to run headscale")?;
-    let printed = String::from_utf8_lossy(&created.stderr);
-    ensure!(
-        created.status.success() || !super::output::is_unknown_command(&printed),
-        "this Headscale has no `apikeys` command, which costs only the machines' names: create a key for its API as its manual \
-         describes, and set it in HEADSCALE_API_KEY"
-    );
-    ensure!(created.status.success(), "headscale apikeys create: {}", printed.trim());
-    Ok(String::from_utf8_lossy(&created.stdout).split_whitespace().last().context("headscale printed no key")?.to_owned())
 }

@@ -157,7 +157,7 @@ impl Manager {
         warnings.extend(self.preflight.warning());
         warnings.extend(embedded::shared_address(config, &self.state.delivered));
         let changed_maps = self.state.edits.changed_maps(config, &self.settings, run);
-        if config.flag(config_edit::AUTO_UPDATE) != Some(true) {
+        if config.refresh_interval().is_none() {
             let stale =
                 |file: &PathBuf| format!("clients do not have the new content of {} yet: restart Headscale", file.display());
             warnings.extend(changed_maps.iter().map(stale));

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 
 /// The minor versions of 0.x whose pages, settings and shuffle the manager knows.
-const KNOWN_RELEASES: RangeInclusive<u64> = 27..=29;
+const KNOWN_RELEASES: RangeInclusive<u64> = 27..=30;
 
 /// Whether Headscale has answered that it lacks a subcommand.
 pub(crate) fn is_unknown_command(printed: &str) -> bool {
@@ -33,17 +33,27 @@ pub(crate) fn fatal_error(log: &str) -> Option<String> {
     None
 }
 
-/// A warning, if `printed` names a release that we do not know. A development build has no version.
-pub(crate) fn unknown_release(printed: &str) -> Option<String> {
+/// The release that `printed` names. A development build has none.
+fn release_in(printed: &str) -> Option<semver::Version> {
     let mut words = printed.lines().next()?.split([' ', '"']);
     let version = words.find_map(|word| semver::Version::parse(word.trim_start_matches('v')).ok())?;
-    let is_development = (version.major, version.minor) == (0, 0);
+    ((version.major, version.minor) != (0, 0)).then_some(version)
+}
+
+/// Whether `printed` names Headscale 0.30 or later, which has new settings, new commands and the policy API.
+pub(crate) fn is_since_0_30(printed: &str) -> Option<bool> {
+    release_in(printed).map(|version| (version.major, version.minor) >= (0, 30))
+}
+
+/// A warning, if `printed` names a release that we do not know.
+pub(crate) fn unknown_release(printed: &str) -> Option<String> {
+    let version = release_in(printed)?;
     if (version.major, version.minor, version.patch) == (0, 27, 0) {
         return Some(
             "Headscale 0.27.0 orders each region's entries at random, so there is no failover: upgrade Headscale".to_owned(),
         );
     }
-    if is_development || version.major == 0 && KNOWN_RELEASES.contains(&version.minor) {
+    if version.major == 0 && KNOWN_RELEASES.contains(&version.minor) {
         return None;
     }
     let (oldest, newest) = KNOWN_RELEASES.into_inner();
@@ -78,7 +88,7 @@ mod tests {
             ("headscale version v0.27.0", Some("upgrade Headscale")),
             ("headscale version v0.27.1\ncommit: 1.2.3", None),
             (r#"{"version":"v0.29.8","commit":"a"}"#, None),
-            ("headscale version v0.30.0-beta.1", Some("look for a newer Causeway")),
+            ("headscale version v0.30.0-beta.1", None),
             ("headscale version v1.28.0", Some("look for a newer Causeway")),
             ("headscale version dev", None),
             ("headscale version v0.0.0-20260101000000-0123456789ab", None),

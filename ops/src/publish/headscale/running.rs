@@ -1,45 +1,79 @@
 //! The settings that a running Headscale uses. Variables and defaults can make them differ from its file.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use reqwest::Url;
 use serde_json::Value;
 
-/// Each setting that Causeway depends on, and its place in `/debug/config`.
-const SETTINGS: [(&str, &str); 26] = [
+use super::output::is_since_0_30;
+
+/// Each setting that Causeway depends on, and its place in `/debug/config` before Headscale 0.30. Since then, that page uses the
+/// keys of the file.
+const SETTINGS: [(&str, &str); 27] = [
     ("server_url", "/ServerURL"),
     ("listen_addr", "/Addr"),
     ("metrics_listen_addr", "/MetricsAddr"),
     ("grpc_listen_addr", "/GRPCAddr"),
     ("grpc_allow_insecure", "/GRPCAllowInsecure"),
     ("unix_socket", "/UnixSocket"),
-    ("tls_cert_path", "/TLS/CertPath"),
-    ("tls_key_path", "/TLS/KeyPath"),
-    ("tls_letsencrypt_hostname", "/TLS/LetsEncrypt/Hostname"),
+    ("tls.cert_path", "/TLS/CertPath"),
+    ("tls.key_path", "/TLS/KeyPath"),
+    ("tls.acme.hostname", "/TLS/LetsEncrypt/Hostname"),
     ("noise.private_key_path", "/NoisePrivateKeyPath"),
     ("database.sqlite.path", "/Database/Sqlite/Path"),
     ("dns.base_domain", "/BaseDomain"),
     ("dns.extra_records_path", "/DNSConfig/ExtraRecordsPath"),
     ("oidc.issuer", "/OIDC/Issuer"),
-    ("oidc.only_start_if_oidc_is_available", "/OIDC/OnlyStartIfOIDCIsAvailable"),
+    ("oidc.require_provider_at_startup", "/OIDC/OnlyStartIfOIDCIsAvailable"),
     ("policy.mode", "/Policy/Mode"),
     ("policy.path", "/Policy/Path"),
     ("derp.urls", "/DERP/URLs"),
     ("derp.paths", "/DERP/Paths"),
     ("derp.auto_update_enabled", "/DERP/AutoUpdate"),
+    ("derp.refresh_interval", "/DERP/RefreshInterval"),
     ("derp.server.enabled", "/DERP/ServerEnabled"),
-    ("derp.server.automatically_add_embedded_derp_region", "/DERP/AutomaticallyAddEmbeddedDerpRegion"),
+    ("derp.server.add_region_to_map", "/DERP/AutomaticallyAddEmbeddedDerpRegion"),
     ("derp.server.region_id", "/DERP/ServerRegionID"),
     ("derp.server.private_key_path", "/DERP/ServerPrivateKeyPath"),
     ("derp.server.stun_listen_addr", "/DERP/STUNAddr"),
     ("database.type", "/Database/Type"),
 ];
 
+/// The settings that Headscale 0.30 has renamed, and their former keys.
+const RENAMED: [(&str, &str); 5] = [
+    ("tls.cert_path", "tls_cert_path"),
+    ("tls.key_path", "tls_key_path"),
+    ("tls.acme.hostname", "tls_letsencrypt_hostname"),
+    ("oidc.require_provider_at_startup", "oidc.only_start_if_oidc_is_available"),
+    ("derp.server.add_region_to_map", "derp.server.automatically_add_embedded_derp_region"),
+];
+
+pub(crate) const DEFAULT_PUBLIC_MAP: &str = "https://controlplane.tailscale.com/derpmap/default";
+
+/// The defaults that Headscale 0.30 has added.
+static DEFAULTS: LazyLock<Value> = LazyLock::new(|| {
+    serde_json::json!({
+        "noise.private_key_path": "/var/lib/headscale/noise_private.key",
+        "database.type": "sqlite",
+        "database.sqlite.path": "/var/lib/headscale/db.sqlite",
+        "derp.urls": [DEFAULT_PUBLIC_MAP],
+        "derp.refresh_interval": "3h",
+    })
+});
+
+/// `key`, and its name before Headscale 0.30 if that differs.
+pub(super) fn spellings(key: &str) -> impl Iterator<Item = &str> {
+    [key].into_iter().chain(RENAMED.iter().filter(move |(new, _)| *new == key).map(|(_, old)| *old))
+}
+
 /// The running server's settings, by their keys in the configuration file.
 #[derive(Clone, Default)]
 pub(crate) struct Running {
     shown: BTreeMap<&'static str, Value>,
     variables: BTreeMap<&'static str, Value>,
+    /// The server is known to be Headscale 0.30 or later.
+    pub(crate) is_since_0_30: bool,
 }
 
 impl Running {
@@ -48,13 +82,13 @@ impl Running {
         let page: Value = serde_json::from_slice(json).unwrap_or_default();
         let mut shown = BTreeMap::new();
         for (key, pointer) in SETTINGS {
-            let value = match page.pointer(pointer) {
+            let value = match page.pointer(pointer).or_else(|| page.pointer(&format!("/{}", key.replace('.', "/")))) {
                 Some(Value::Array(urls)) if key == "derp.urls" => urls.iter().map(url_text).collect(),
                 other => other.cloned(),
             };
             shown.extend(value.map(|value| (key, value)));
         }
-        Self { shown, variables: BTreeMap::new() }
+        Self { shown, variables: BTreeMap::new(), is_since_0_30: page.get("server_url").is_some() }
     }
 
     pub(crate) fn has_page(&self) -> bool {
@@ -64,12 +98,22 @@ impl Running {
     /// Takes the settings on `page`, and keeps the variables.
     pub(crate) fn add_page(&mut self, page: Self) {
         self.shown = page.shown;
+        self.is_since_0_30 |= page.is_since_0_30;
+    }
+
+    /// Takes the release from what `headscale version` or the page `/version` shows.
+    pub(crate) fn add_release(&mut self, printed: &str) {
+        self.is_since_0_30 |= is_since_0_30(printed) == Some(true);
+    }
+
+    pub(super) fn default_of(&self, key: &str) -> Option<&'static Value> {
+        DEFAULTS.get(key).filter(|_| self.is_since_0_30)
     }
 
     /// Adds the environment variables of Headscale's process. Empty ones are skipped, because Headscale ignores them.
     pub(crate) fn add_variables(&mut self, variable: impl Fn(&str) -> Option<String>) {
         for (key, _) in SETTINGS {
-            let value = variable(&variable_name(key)).filter(|value| !value.is_empty());
+            let value = spellings(key).find_map(|key| variable(&variable_name(key)).filter(|value| !value.is_empty()));
             self.variables.extend(value.map(|value| (key, value.into())));
         }
     }

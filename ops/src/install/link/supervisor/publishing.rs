@@ -5,25 +5,31 @@ use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, anyhow, bail};
 use causeway_proto::id::RegionId;
 use causeway_proto::tunnel::ticket::Kind;
 use causeway_secret_file::{atomic_file, input};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::failure::Failure;
-use crate::base::files::write_atomically;
+use crate::base::files::{remove_file, write_atomically};
 use crate::base::output::{News, note};
 use crate::client::token::{IN_CONTAINER_VARIABLE, LINK_TOKEN_VARIABLE, TokenClient};
 use crate::install::link::choices::set_variables;
-use crate::install::link::publisher::Publisher;
-use crate::install::link::{LinkArgs, PublicRelays, confinement, public_relays};
-use crate::publish::headscale::api::{Api, KEY_VARIABLE};
-use crate::publish::headscale::local::{Config, create_api_key};
+use crate::install::link::publisher::{Publisher, Route};
+use crate::install::link::{LinkArgs, PublicRelays, confinement, policy, public_relays};
+use crate::publish::api::{Api, KEY_VARIABLE};
+use crate::publish::destination::remove_regions;
+use crate::publish::headscale::cli::Cli;
+use crate::publish::headscale::debug_page::version_page;
+use crate::publish::headscale::local::Config;
+use crate::publish::headscale::machines;
 use crate::publish::headscale::manager::settings::Settings;
 use crate::publish::sync::{FAILOVER_VARIABLE, MANAGER_VARIABLE};
 
 const KEY_FILE: &str = "api-key";
+/// The credential that may write the policy. While this file exists, the policy may have the fleet's regions.
+const POLICY_KEY_FILE: &str = "policy-key";
 /// Interval between reads of the token's file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
@@ -40,6 +46,8 @@ pub(super) struct Publishing<'a> {
     program: &'a OsStr,
     settings: Settings,
     publisher: Publisher,
+    /// The URL of Headscale's policy.
+    local_url: String,
     /// The URL for machine names, while there is no API key for it yet.
     pending_names: Option<String>,
     next_key_attempt: Instant,
@@ -61,13 +69,20 @@ impl<'a> Publishing<'a> {
         public_relays::store(args.public_relays.unwrap_or(PublicRelays::Keep), &settings, &mut publisher);
         publisher.keep_regions(dropped);
         publisher.set(FAILOVER_VARIABLE, !args.no_failover);
-        publisher.set(MANAGER_VARIABLE, settings.status_file.display());
         publisher.set(IN_CONTAINER_VARIABLE, true);
         // Without TLS, use Headscale's listen address, which works even while its reverse proxy has no route to it.
         let url = if config.has_tls() { config.url() } else { config.address().map(|address| format!("http://{address}")) };
+        let local_url = args.policy.clone().flatten().or(url.clone()).unwrap_or_default();
+        if args.policy.is_some() {
+            Api::headscale(policy::FLAG, &local_url, "any key", None, KEY_TEST_TIMEOUT)
+                .map_err(|failure| anyhow!("{failure}"))?;
+            publisher.route = Route::Policy(local_url.clone());
+        } else {
+            publisher.set(MANAGER_VARIABLE, settings.status_file.display());
+        }
         // Drop an invalid URL with a warning. The publisher would exit on it, and then deliver no map either.
         let url = args.names.clone().or(url).filter(|_| !args.no_names).filter(|url| {
-            let checked = Api::new(url, "any key", None, KEY_TEST_TIMEOUT).and_then(|api| api.check_address());
+            let checked = Api::headscale("--names", url, "any key", None, KEY_TEST_TIMEOUT).and_then(|api| api.check_address());
             checked.inspect_err(|failure| note(&format!("warning: clients will have no names: {failure}"))).is_ok()
         });
         Ok(Self {
@@ -75,6 +90,7 @@ impl<'a> Publishing<'a> {
             program,
             settings,
             publisher,
+            local_url,
             pending_names: url,
             next_key_attempt: Instant::now(),
             token_news: News::default(),
@@ -88,6 +104,13 @@ impl<'a> Publishing<'a> {
             sleep(POLL_INTERVAL).await;
         }
         let mut failures = News::default();
+        while let Err(failure) = self.prepare_policy().await {
+            failures.tell(format!("waiting for Headscale's policy: {failure}"));
+            if self.publisher.route == Route::File {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
         loop {
             self.update_token();
             self.update_names().await;
@@ -96,6 +119,22 @@ impl<'a> Publishing<'a> {
                 sleep(RESTART_PAUSE).await;
             }
         }
+    }
+
+    /// With `--policy`, provides the credential. Without it, removes the regions of an earlier `--policy`, which would hide the
+    /// manager's.
+    async fn prepare_policy(&mut self) -> Result<(), Failure> {
+        let (url, file) = (self.local_url.clone(), self.settings.state_file.with_file_name(POLICY_KEY_FILE));
+        let api = |key: &str| Api::headscale(policy::FLAG, &url, key, None, KEY_TEST_TIMEOUT);
+        if self.publisher.route != Route::File {
+            // Wait for the listener first, because a stored credential cannot be tested without it.
+            version_page(&url).await.context("Headscale does not answer yet")?;
+            self.provide_key(&url, POLICY_KEY_FILE).await?;
+            return Ok(write_atomically(&file, self.publisher.get(KEY_VARIABLE).unwrap_or_default(), 0o600)?);
+        }
+        let Ok(key) = input::read_string(&file) else { return Ok(()) };
+        remove_regions(api(&key)?).await?;
+        Ok(remove_file(&file)?)
     }
 
     async fn run_until_change(&mut self) -> anyhow::Result<()> {
@@ -136,7 +175,7 @@ impl<'a> Publishing<'a> {
     /// Tries to get an API key for reading machine names, if one is still needed. Returns whether this call got one.
     async fn update_names(&mut self) -> bool {
         let Some(url) = self.pending_names.clone().filter(|_| Instant::now() >= self.next_key_attempt) else { return false };
-        if let Err(error) = self.provide_key(&url).await {
+        if let Err(error) = self.provide_key(&url, KEY_FILE).await {
             self.key_news.tell(format!("warning: clients have no names yet: {error:#}; retrying, unless you set {KEY_VARIABLE}"));
             self.next_key_attempt = Instant::now() + KEY_RETRY;
             return false;
@@ -145,18 +184,20 @@ impl<'a> Publishing<'a> {
         true
     }
 
-    async fn provide_key(&mut self, url: &str) -> anyhow::Result<()> {
+    async fn provide_key(&mut self, url: &str, file_name: &str) -> anyhow::Result<()> {
         if self.publisher.get(KEY_VARIABLE).is_some() {
             return Ok(());
         }
-        let file = self.settings.state_file.with_file_name(KEY_FILE);
+        let file = self.settings.state_file.with_file_name(file_name);
         if let Ok(key) = input::read_string(&file)
             && !is_rejected(url, &key).await
         {
             self.publisher.set(KEY_VARIABLE, key);
             return Ok(());
         }
-        let key = create_api_key(self.program, self.settings.config.to_str()).await?;
+        let key = Cli { program: self.program, config: self.settings.config.to_str() }
+            .create_credential(self.publisher.scopes())
+            .await?;
         self.publisher.set(KEY_VARIABLE, &key);
         write_atomically(&file, &key, 0o600)
     }
@@ -164,6 +205,6 @@ impl<'a> Publishing<'a> {
 
 /// Whether Headscale rejects the API key, which may have expired or be missing from a restored database.
 async fn is_rejected(url: &str, key: &str) -> bool {
-    let listed = async { Api::new(url, key, None, KEY_TEST_TIMEOUT)?.machines().await };
+    let listed = async { machines::list(&Api::headscale("--names", url, key, None, KEY_TEST_TIMEOUT)?).await };
     matches!(listed.await, Err(Failure::Usage(_)))
 }

@@ -46,7 +46,8 @@ impl Derp {
         // A later map overrides an earlier one, so Tailscale's comes first.
         derp.urls.retain(|url| !urls.contains(url));
         derp.urls.splice(..0, urls.iter().cloned());
-        if *auto_update {
+        // Never add this key, because Headscale 0.30 refuses to start with it.
+        if *auto_update && derp.auto_update.is_some() {
             derp.auto_update = Some(true);
         }
         derp
@@ -64,7 +65,8 @@ impl Derp {
         urls.extend(implied.extract_if(.., is_dropped));
         derp.states_urls = settings.drops_public_relays;
         // Turn off automatic updates only if no URL remains, because the map at a URL would go stale without them.
-        let auto_update = derp.urls.is_empty() && implied.is_empty() && derp.auto_update.replace(false) == Some(true);
+        let has_key = derp.auto_update.is_some() || !config.running.is_since_0_30 && config.flag(AUTO_UPDATE) == Some(true);
+        let auto_update = has_key && derp.urls.is_empty() && implied.is_empty() && derp.auto_update.replace(false) == Some(true);
         (derp, Undo { urls, paths, auto_update })
     }
 
@@ -172,6 +174,19 @@ mod tests {
             assert_eq!(restored.urls, [PUBLIC]);
             assert!(restored.paths.is_empty() && restored.auto_update == Some(true));
         }
+        Ok(())
+    }
+
+    #[test]
+    fn a_key_that_the_file_lacks_is_not_added() -> anyhow::Result<()> {
+        let mut settings = Settings { config: "config.yaml".into(), drops_public_relays: true, ..Settings::default() };
+        // Headscale was upgraded after the first edit.
+        settings.undo.auto_update = true;
+        let mut config = Config::parse(&settings.config, "server_url: https://hs.example\n")?;
+        config.running.add_release("headscale version v0.30.0");
+        let (managed, undo) = Derp::managed(&config, &settings);
+        assert_eq!((managed.auto_update, Derp::unmanaged(&config, &settings).auto_update), (None, None));
+        assert!(undo.urls == [PUBLIC] && managed.write(&config.file, "{}")?.contains("urls"));
         Ok(())
     }
 

@@ -100,7 +100,7 @@ impl Order {
             };
             return Some(format!("Headscale reorders each region's entries whenever it refreshes its maps: {remedy}"));
         }
-        if config.text("dns.base_domain").is_none() {
+        if !config.running.is_since_0_30 && config.text("dns.base_domain").is_none() {
             return Some(format!(
                 "Headscale orders each region's entries at random: set `dns.base_domain` in {file}, and restart it"
             ));

@@ -21,7 +21,7 @@ use crate::base::{text, web};
 use crate::publish::headscale::local::{Config, is_public_map, read_map};
 use crate::publish::other_regions::OtherRegion;
 
-const TLS_FILES: [&str; 2] = ["tls_cert_path", "tls_key_path"];
+const TLS_FILES: [&str; 2] = ["tls.cert_path", "tls.key_path"];
 const RECORDS_FILE: &str = "dns.extra_records_path";
 const NOISE_KEY_FILE: &str = "noise.private_key_path";
 
@@ -82,7 +82,7 @@ fn check_contents(config: &Config, settings: &Settings) -> anyhow::Result<()> {
     for file in config.other_map_files(&settings.copy()) {
         read_map(&file).with_context(|| format!("fix {}, or remove it from `derp.paths`", file.display()))?;
     }
-    if config.text("tls_letsencrypt_hostname").is_none()
+    if config.text("tls.acme.hostname").is_none()
         && let [Some(chain), Some(key)] = TLS_FILES.map(|key| settings.file_of(config, key))
     {
         check_certificate(&chain, &key).with_context(|| format!("fix {} and {}", chain.display(), key.display()))?;
@@ -97,7 +97,7 @@ fn check_contents(config: &Config, settings: &Settings) -> anyhow::Result<()> {
 /// without OIDC until its next restart.
 pub(super) async fn check_issuer(config: &Config, is_tested: bool) -> anyhow::Result<()> {
     let Some(issuer) = config.text("oidc.issuer") else { return Ok(()) };
-    if is_tested && config.flag("oidc.only_start_if_oidc_is_available") != Some(false) {
+    if is_tested && config.flag("oidc.require_provider_at_startup") != Some(false) {
         return Ok(());
     }
     let url = web::below(&issuer.parse().context("`oidc.issuer`")?, [".well-known", "openid-configuration"]);

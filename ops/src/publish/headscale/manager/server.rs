@@ -5,7 +5,6 @@ use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use causeway_secret_file::input;
 use reqwest::{Client, Url};
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
@@ -17,7 +16,7 @@ use super::log::{LogFile, journal_error};
 use super::process::{Kind, Process};
 use super::settings::Settings;
 use crate::base::web;
-use crate::publish::headscale::debug_page::DebugPage;
+use crate::publish::headscale::debug_page::{DebugPage, version_page};
 use crate::publish::headscale::embedded;
 use crate::publish::headscale::local::Config;
 use crate::publish::headscale::output::unknown_release;
@@ -131,9 +130,10 @@ impl Server {
             working_dir = process.uid().and_then(|_| process.entry("cwd").read_link().ok());
             release = configtest::version(process).await;
         }
-        if release.is_none() {
-            release = version_page(config).await;
+        if let (None, Some(url)) = (&release, config.url()) {
+            release = version_page(&url).await;
         }
+        settings.add_release(release.as_deref().unwrap_or_default());
         Instance {
             run,
             settings,
@@ -334,12 +334,4 @@ async fn connect(config: &Config) -> std::io::Result<UnixStream> {
 async fn run_by_socket(config: &Config) -> Option<Run> {
     let started = config.locate(socket(config)).metadata().ok()?.modified().ok()?;
     connect(config).await.ok().map(|_| Run { started })
-}
-
-/// Reads the version from Headscale's web server, for a program that cannot be run from here.
-async fn version_page(config: &Config) -> Option<String> {
-    let url: Url = config.url()?.parse().ok()?;
-    let request = web::client(&url, None, REQUEST_TIMEOUT).ok()?.get(web::below(&url, ["version"]));
-    let (status, _, body) = web::send("Headscale", request, input::SMALL).await.ok()?;
-    status.is_success().then(|| String::from_utf8_lossy(&body).into_owned())
 }

@@ -2,6 +2,7 @@
 //! configuration file is not edited.
 
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -13,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::config_edit::{AUTO_UPDATE, PATHS, URLS};
 use super::settings::Settings;
 use super::task::FILE_INTERVAL;
-use super::{Manager, prerequisites};
+use super::{Manager, prerequisites, write_map};
 use crate::base::web;
 use crate::publish::headscale::local::{Config, is_public_map};
 use crate::publish::headscale::running::variable_name;
@@ -37,7 +38,7 @@ pub(crate) fn variables(config: &Config, settings: &mut Settings) -> anyhow::Res
     // Headscale ignores an empty variable, but reads a space as an empty list.
     let mut values = vec![(PATHS, paths.join(" ")), (URLS, urls.join(" ") + " ")];
     // Turn off automatic updates only if no URL remains, because the map at a URL would go stale without them.
-    if urls.is_empty() {
+    if urls.is_empty() && config.flag(AUTO_UPDATE) == Some(true) {
         values.push((AUTO_UPDATE, "false".to_owned()));
     }
     Ok(values.into_iter().map(|(key, value)| (variable_name(key), value)).collect())
@@ -48,7 +49,8 @@ impl Manager {
     pub(crate) async fn prepare_start(&mut self, config: &Config) -> anyhow::Result<()> {
         prerequisites::check_clients_return(config)?;
         if self.state.copied.regions.is_empty() {
-            self.state.copied = self.public_map().await.unwrap_or_else(|| placeholder(config)).into();
+            let has_other_map = !config.list(PATHS).is_empty() || !config.list(URLS).iter().all(|url| is_public_map(url));
+            self.state.copied = self.public_map().await.unwrap_or_else(|| placeholder(has_other_map)).into();
             self.state.delivered = self.state.copied.clone();
         }
         self.state.is_restarting = false;
@@ -90,13 +92,17 @@ impl Manager {
     }
 }
 
+/// Writes a map without relays to `file`, for a Headscale that gets the fleet's regions through its policy.
+pub(crate) fn write_placeholder(file: &Path) -> anyhow::Result<()> {
+    write_map(file, &placeholder(true).into())
+}
+
 /// A map of regions without relays, because Headscale does not start with an empty map. From Headscale 0.30 on, each region needs
 /// an entry too.
 ///
 /// An idle client may never redial a home region that has left the map and returned, but it does redial one that has changed.
 /// These regions therefore have the usual IDs, unless they could replace the regions of another map.
-fn placeholder(config: &Config) -> DerpMap {
-    let has_other_map = !config.list(PATHS).is_empty() || !config.list(URLS).iter().all(|url| is_public_map(url));
+fn placeholder(has_other_map: bool) -> DerpMap {
     let ids = if has_other_map { UNUSED_ID..=UNUSED_ID } else { USUAL_IDS };
     let region = |region_id| Region {
         region_id,

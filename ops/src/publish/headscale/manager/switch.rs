@@ -223,6 +223,13 @@ impl Manager {
         self.check_start(&edit.new, run).await
     }
 
+    /// Applies the edit, and has Headscale check the result. The running server does not read its configuration again, and a
+    /// `--check-command` could not be given another file.
+    async fn apply_tested(&mut self, edit: &Edit, snapshots: &mut Vec<Snapshot>) -> anyhow::Result<()> {
+        edit.apply(snapshots)?;
+        self.preflight.check(&edit.new, &self.settings, self.server.process()).await
+    }
+
     async fn install(
         &mut self,
         edit: &Edit,
@@ -243,7 +250,7 @@ impl Manager {
         self.check_edits(&edit.old.reloaded()?, run).await?;
         // Write the copy first, so that it exists before the configuration names it.
         self.write_copy(&wanted)?;
-        edit.apply(snapshots)?;
+        self.apply_tested(edit, snapshots).await?;
         self.deliver(&edit.new, &wanted, Reason::Change).await?;
         let run = self.server.run(&edit.new).await.context("Headscale exited after its restart")?;
         // This is the new process, whose variables may differ.
@@ -268,13 +275,17 @@ impl Manager {
         let mut snapshots = vec![Snapshot::take(&self.settings.link_file)?];
         let is_published = publish.await.is_ok();
         self.reduce_link_file(is_published)?;
-        edit.apply(&mut snapshots)?;
         let Some(run) = run.filter(|_| !edit.is_empty()) else {
+            edit.apply(&mut snapshots)?;
             note("Headscale was not restarted, because it is stopped or has these settings already");
             return Ok(());
         };
-        self.state.is_restarting = true;
-        match self.restart(&edit.new).await {
+        let change = async {
+            self.apply_tested(edit, &mut snapshots).await?;
+            self.state.is_restarting = true;
+            self.restart(&edit.new).await
+        };
+        match change.await {
             Ok(()) => Ok(()),
             Err(error) => Err(self.roll_back(edit, run, &snapshots, error.into()).await),
         }

@@ -1,4 +1,4 @@
-//! What `causeway link` has last read in a tailnet policy, which other tools may replace at any time. No I/O.
+//! What `causeway link` has last read in a policy, which other tools may replace at any time. No I/O.
 
 use std::time::{Duration, SystemTime};
 
@@ -49,7 +49,7 @@ impl Observed {
     pub(in crate::publish) fn warning(&self, now: SystemTime) -> Option<String> {
         let at = self.overwritten_at.filter(|at| now.duration_since(*at).unwrap_or_default() < REPORTED_FOR)?;
         Some(format!(
-            "at {}, an edit or a push of the tailnet policy had removed relays of the fleet. The link restores them, but each \
+            "at {}, an edit or a push of the policy had removed relays of the fleet. The link restores them, but each \
              such push takes them from clients for up to a minute. If the policy is kept in Git or Terraform, commit the \
              `derpMap` fragment from the link's log there",
             humantime::format_rfc3339_seconds(at)

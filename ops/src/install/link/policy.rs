@@ -1,0 +1,144 @@
+//! `causeway link --policy`: delivers the map through the policy API of Headscale 0.30 and later, which needs no restart.
+
+use anyhow::{Context, anyhow};
+
+use super::choices::Link;
+use super::publisher::{Route, exec};
+use super::{LinkArgs, managed, units};
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::base::prompt;
+use crate::client::connection::DEFAULT_TIMEOUT;
+use crate::publish::api::{Api, KEY_VARIABLE, POLICY_IN_FILE};
+use crate::publish::destination::remove_regions;
+use crate::publish::headscale::debug_page::version_page;
+use crate::publish::headscale::local::Config;
+use crate::publish::headscale::manager::supervision::write_placeholder;
+use crate::publish::headscale::output::is_since_0_30;
+use crate::publish::sync::{CONFIG_VARIABLE, PUBLIC_MAP_VARIABLE};
+
+pub(super) const FLAG: &str = "--policy";
+
+const QUESTION: &str = "\
+This Headscale can take the fleet's regions through its policy. That gives fast failover without restarts, and changes nothing
+else in the policy. But if you push the policy from Git or Terraform, each push removes the regions for up to a minute.
+
+Add the regions to the policy?";
+
+pub(super) fn is_in_database(headscale: &Config) -> bool {
+    headscale.text("policy.mode") == Some("database")
+}
+
+/// Fails if the local Headscale cannot take the map through its policy.
+pub(super) fn check_mode(headscale: &Config) -> Result<(), Failure> {
+    if is_in_database(headscale) { Ok(()) } else { Err(Failure::Usage(POLICY_IN_FILE.to_owned())) }
+}
+
+/// The URL of the Headscale whose policy the operator wants to switch to, if any. Only a new link asks.
+pub(super) async fn choose(link: &mut Link, args: &LinkArgs) -> Result<Option<String>, Failure> {
+    let may_ask = link.is_new && !args.manage && !args.dry_run && link.publisher.route == Route::File && prompt::is_interactive();
+    if args.policy.is_none() && !may_ask {
+        return Ok(None);
+    }
+    let headscale = link.running_headscale().await;
+    let url = match (&args.policy, &link.publisher.route) {
+        (Some(Some(url)), _) => url.trim().to_owned(),
+        (Some(None), Route::Policy(url)) => url.clone(),
+        (Some(None), _) => headscale.url().ok_or_else(|| {
+            Failure::Usage(format!(
+                "{FLAG}: Headscale's configuration is not on this machine: add its URL, and set {KEY_VARIABLE}"
+            ))
+        })?,
+        (None, _) if headscale.running.is_since_0_30 && is_in_database(&headscale) && prompt::confirm(QUESTION).await? => {
+            headscale.url().unwrap_or_default()
+        }
+        (None, _) => return Ok(None),
+    };
+    Api::headscale(FLAG, &url, "any key", None, DEFAULT_TIMEOUT)?.check_address()?;
+    if version_page(&url).await.as_deref().and_then(is_since_0_30) == Some(false) {
+        return Err(Failure::Usage(format!("{FLAG} needs Headscale 0.30 or later: upgrade it, or use --manage")));
+    }
+    if headscale.url().as_deref() == Some(url.trim_end_matches('/')) {
+        check_mode(&headscale)?;
+        link.publisher.set(CONFIG_VARIABLE, std::path::absolute(&headscale.file).context("--headscale-config")?.display());
+    }
+    Ok(Some(url))
+}
+
+/// Makes sure that the link has a credential for the policy at `url`.
+pub(super) async fn log_in(link: &mut Link, args: &LinkArgs, url: &str) -> Result<(), Failure> {
+    if args.dry_run {
+        return Ok(());
+    }
+    match link.provide_key(FLAG, url, async |api| api.log_in().await?.policy().await.map(drop)).await {
+        // The error for a missing credential says how to get one.
+        Err(failure) if link.publisher.get(KEY_VARIABLE).is_none() => {
+            note(&format!("failed to create a credential: {failure}"));
+            api(link, url).map(drop)
+        }
+        outcome => outcome,
+    }
+}
+
+/// Changes the route of a link that has written a file so far, or nothing yet. A manager is removed once the policy has the
+/// regions.
+pub(super) async fn switch(link: &mut Link, args: &LinkArgs, url: String) -> Result<(), Failure> {
+    let (former, has_fallback) = (link.publisher.clone(), link.publisher.get(PUBLIC_MAP_VARIABLE).is_some());
+    link.publisher.route = Route::Policy(url.clone());
+    link.publisher.forget_manager();
+    log_in(link, args, &url).await?;
+    if args.dry_run {
+        return Err(exec(link.publisher.command()?.arg("--dry-run")));
+    }
+    if former.route != Route::File || !link.files.map.exists() {
+        return Ok(());
+    }
+    let change = async {
+        link.publisher.run_once().await?;
+        match link.managed.take() {
+            // A policy cannot list Tailscale's relays, so `fallback` becomes `keep`.
+            Some(settings) => managed::release(link, args, former, &settings, has_fallback).await,
+            None => units::stop_for(link.units.as_ref(), async { Ok(link.publisher.write(&link.files.variables)?) }).await,
+        }
+    };
+    if let Err(failure) = change.await {
+        // The link goes on as before, and regions in the policy would hide those of its file.
+        if let Err(left) = remove_regions(api(link, &url)?).await {
+            note(&format!("warning: remove the fleet's regions from `derpMap` in Headscale's policy, if it has any: {left}"));
+        }
+        return Err(failure);
+    }
+    if has_fallback {
+        note("warning: clients now use whichever relay is nearest, yours or public, because a policy cannot hold a fallback");
+    }
+    // Headscale may still read the file, and does not start without any region.
+    Ok(write_placeholder(&link.files.map)?)
+}
+
+/// Removes the fleet's regions from the policy at `url`. From then on, the link writes a file.
+pub(super) async fn leave(link: &mut Link, args: &LinkArgs, url: &str) -> Result<(), Failure> {
+    let headscale = link.running_headscale().await;
+    if link.publisher.get(CONFIG_VARIABLE).is_some() && headscale.url().is_some() && !headscale.has_map() {
+        let file = headscale.file.display();
+        return Err(anyhow!(
+            "Headscale would have no relay, and could not start: first add a map to `derp.urls` or `derp.paths` in {file}"
+        )
+        .into());
+    }
+    note("warning: clients lose the fleet's regions until Headscale reads them from a file");
+    if args.dry_run {
+        return Ok(());
+    }
+    log_in(link, args, url).await?;
+    let api = api(link, url)?;
+    link.publisher.route = Route::File;
+    let change = async {
+        remove_regions(api).await?;
+        Ok(link.publisher.write(&link.files.variables)?)
+    };
+    units::stop_for(link.units.as_ref(), change).await
+}
+
+fn api(link: &Link, url: &str) -> Result<Api, Failure> {
+    Api::headscale(FLAG, url, link.publisher.get(KEY_VARIABLE).unwrap_or_default(), None, DEFAULT_TIMEOUT)
+}

@@ -1,0 +1,311 @@
+//! A client for Tailscale's API, which Headscale 0.30 and later serve too. Its credential can rewrite the access rules, so only the
+//! CLI holds it, never a node.
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow};
+use causeway_client::Trust;
+use reqwest::header::{ACCEPT, CONTENT_TYPE, ETAG, HeaderValue, IF_MATCH};
+use reqwest::{Client, Method, RequestBuilder, StatusCode, Url};
+use serde_json::Value;
+use tokio::sync::Mutex;
+use zeroize::Zeroizing;
+
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::base::web;
+use crate::client::token::IN_CONTAINER_VARIABLE;
+
+const BASE_URL: &str = "https://api.tailscale.com";
+const HUJSON: &str = "application/hujson";
+const RESPONSE_LEN_MAX: usize = 16 << 20;
+/// How long an access token is reused. It lasts an hour.
+const TOKEN_REUSE: Duration = Duration::from_secs(1800);
+
+/// Holds an API key of Headscale, or the secret of an OAuth client.
+pub(crate) const KEY_VARIABLE: &str = "HEADSCALE_API_KEY";
+const NEW_KEY: &str = "a key from `headscale apikeys create --expiration 3650d`, or since Headscale 0.30 from `headscale api \
+    oauth-clients create policy_file,devices:core:read`";
+/// The choices of an operator whose Headscale cannot take the map through its API.
+pub(crate) const POLICY_IN_FILE: &str = "Headscale reads its policy from a file, which its API cannot change. For fast failover, \
+    choose one:\n  \
+    - Set `policy.mode: database`, restart it, load any policy with `headscale policy set FILE`, and run `causeway link --policy`. \
+    That needs no further restart, but you then change the policy through Headscale.\n  \
+    - Run `causeway link --manage`. The policy stays in its file, but a service restarts Headscale as root for each new map.";
+
+enum Credentials {
+    ApiKey(Zeroizing<String>),
+    OAuth { id: String, secret: Zeroizing<String> },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Provider {
+    Tailscale,
+    Headscale,
+}
+
+impl std::fmt::Display for Provider {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Debug::fmt(self, f)
+    }
+}
+
+pub(crate) struct Api {
+    pub(crate) provider: Provider,
+    client: Client,
+    base: Url,
+    /// The address of a plain HTTP listener, unless it is loopback, and the flag that has named it.
+    plain_address: Option<(IpAddr, &'static str)>,
+    tailnet: String,
+    credentials: Credentials,
+    /// The last OAuth token, and when it was issued.
+    token: Mutex<Option<(String, Instant)>>,
+}
+
+/// An [`Api`] with an access token, which lasts an hour.
+pub(crate) struct Session<'a> {
+    api: &'a Api,
+    token: String,
+}
+
+/// A version of the policy file.
+pub(crate) struct Policy {
+    pub(crate) text: String,
+    etag: HeaderValue,
+}
+
+struct Response {
+    status: StatusCode,
+    etag: Option<HeaderValue>,
+    body: String,
+}
+
+/// The ID of the OAuth client whose secret is `key`. `None` for an API key.
+pub(crate) fn client_id_in(key: &str) -> Option<&str> {
+    Some(key.strip_prefix("hskey-client-")?.split_once('-')?.0)
+}
+
+impl Api {
+    /// Reads the variables of Tailscale's Terraform provider.
+    pub(crate) fn tailscale(timeout: Duration) -> Result<Self, Failure> {
+        let variable = |name| std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
+        let oauth = variable("TAILSCALE_OAUTH_CLIENT_ID").zip(variable("TAILSCALE_OAUTH_CLIENT_SECRET"));
+        let credentials = match (variable("TAILSCALE_API_KEY"), oauth) {
+            (Some(key), None) => Credentials::ApiKey(key.into()),
+            (None, Some((id, secret))) => Credentials::OAuth { id, secret: secret.into() },
+            _ => {
+                let expected = "set either TAILSCALE_API_KEY, or TAILSCALE_OAUTH_CLIENT_ID and TAILSCALE_OAUTH_CLIENT_SECRET";
+                return Err(Failure::Usage(format!("--tailscale: {expected}")));
+            }
+        };
+        let base = web::secure_url(&variable("TAILSCALE_BASE_URL").unwrap_or(BASE_URL.to_owned()));
+        let base =
+            base.ok_or_else(|| Failure::Usage(format!("TAILSCALE_BASE_URL: expected an https URL, such as {BASE_URL}")))?;
+        let (client, tailnet) = (web::client(&base, None, timeout)?, variable("TAILSCALE_TAILNET").unwrap_or("-".to_owned()));
+        Ok(Self {
+            provider: Provider::Tailscale,
+            client,
+            base,
+            plain_address: None,
+            tailnet,
+            credentials,
+            token: Mutex::default(),
+        })
+    }
+
+    /// The Headscale at `url`, which is the value of `flag`.
+    pub(crate) fn headscale(
+        flag: &'static str,
+        url: &str,
+        key: &str,
+        trust: Option<Trust>,
+        timeout: Duration,
+    ) -> Result<Self, Failure> {
+        let usage = |problem: &str| Failure::Usage(format!("{flag}: {problem}"));
+        let invalid = || usage("expected Headscale's https URL, such as https://headscale.example.com");
+        let (base, plain_address) = if let Some(base) = web::secure_url(url) {
+            (base, None)
+        } else {
+            let base = Url::parse(url).ok().filter(|base| base.scheme() == "http").ok_or_else(invalid)?;
+            let address = base.host_str().and_then(|host| host.trim_matches(['[', ']']).parse().ok()).ok_or_else(invalid)?;
+            (base, Some((address, flag)))
+        };
+        let key = Zeroizing::new(key.trim().to_owned());
+        let credentials = match client_id_in(&key).map(str::to_owned) {
+            _ if key.is_empty() => return Err(usage(&format!("set {KEY_VARIABLE} to {NEW_KEY}"))),
+            Some(id) => Credentials::OAuth { id, secret: key },
+            None => Credentials::ApiKey(key),
+        };
+        let client = if plain_address.is_some() { web::direct_client(timeout)? } else { web::client(&base, trust, timeout)? };
+        Ok(Self {
+            provider: Provider::Headscale,
+            client,
+            base,
+            plain_address,
+            tailnet: "-".to_owned(),
+            credentials,
+            token: Mutex::default(),
+        })
+    }
+
+    /// Fails if the credential would leave this machine unencrypted. The machine's addresses can change, so this is checked for
+    /// each session.
+    pub(crate) fn check_address(&self) -> Result<(), Failure> {
+        // Compare with the interfaces' addresses. With `ip_nonlocal_bind`, a successful bind would not prove that the address is
+        // local.
+        let is_own = |address: &IpAddr| if_addrs::get_if_addrs().iter().flatten().any(|interface| interface.ip() == *address);
+        match self.plain_address.filter(|(address, _)| !is_own(address)) {
+            Some((address, flag)) => Err(Failure::Usage(format!(
+                "{flag}: {address} is not an address of this machine: expected Headscale's https URL, such as \
+                 https://headscale.example.com"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) async fn log_in(&self) -> Result<Session<'_>, Failure> {
+        self.check_address()?;
+        let mut cached = self.token.lock().await;
+        let token = match (&self.credentials, cached.clone().filter(|(_, issued)| issued.elapsed() < TOKEN_REUSE)) {
+            (Credentials::ApiKey(key), _) => key.to_string(),
+            (_, Some((token, _))) => token,
+            (Credentials::OAuth { id, secret }, None) => {
+                let form = [("grant_type", "client_credentials"), ("client_id", id), ("client_secret", secret)];
+                let response = self.send(self.request(Method::POST, &["v2", "oauth", "token"]).form(&form)).await?;
+                let token = self.success(response, "log in")?.field("access_token");
+                let token = token.with_context(|| format!("{}'s API returned no access token", self.provider))?;
+                *cached = Some((token.clone(), Instant::now()));
+                token
+            }
+        };
+        Ok(Session { api: self, token })
+    }
+
+    /// Makes the next login ask for a new token.
+    pub(crate) fn log_out(&self) {
+        // A login in progress gets a new token anyway.
+        drop(self.token.try_lock().map(|mut token| token.take()));
+    }
+
+    /// The error for a credential that the server does not accept.
+    pub(super) fn rejection(&self, failed: &str) -> Failure {
+        Failure::Usage(match self.provider {
+            Provider::Tailscale => format!(
+                "{failed}. Check the credentials; an OAuth client needs the scopes policy_file, devices:core:read and \
+                 devices:posture_attributes"
+            ),
+            Provider::Headscale if std::env::var_os(IN_CONTAINER_VARIABLE).is_some() => {
+                "Headscale's API rejects the link's key: restart Headscale's container for a new one, or renew HEADSCALE_API_KEY if \
+                 you set that"
+                    .to_owned()
+            }
+            Provider::Headscale => format!(
+                "Headscale's API rejects {KEY_VARIABLE}: it may have expired, or lack a scope. Set it to {NEW_KEY}, and repeat \
+                 `causeway link` or `causeway derpmap sync`"
+            ),
+        })
+    }
+
+    fn request(&self, method: Method, path: &[&str]) -> RequestBuilder {
+        self.client.request(method, web::below(&self.base, ["api"].iter().chain(path).copied()))
+    }
+
+    async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
+        let name = format!("{}'s API", self.provider);
+        let (status, headers, body) = web::send(&name, request, RESPONSE_LEN_MAX).await?;
+        let body = String::from_utf8(body).with_context(|| format!("{name}: the response is not UTF-8"))?;
+        Ok(Response { status, etag: headers.get(ETAG).cloned(), body })
+    }
+
+    fn success(&self, response: Response, action: &str) -> Result<Response, Failure> {
+        let message = response.field("message").map(|message| format!(": {message}")).unwrap_or_default();
+        let failed = format!("failed to {action} at {}: HTTP {}{message}", self.provider, response.status);
+        match response.status {
+            status if status.is_success() => Ok(response),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(self.rejection(&failed)),
+            // That is how Headscale answers a token without the scope. A proxy's own 404 has no such message.
+            StatusCode::NOT_FOUND if self.provider == Provider::Headscale && message == ": not found" => {
+                Err(self.rejection(&failed))
+            }
+            StatusCode::BAD_REQUEST if message.contains("update is disabled") => Err(Failure::Usage(POLICY_IN_FILE.to_owned())),
+            _ => Err(Failure::Failed(anyhow!(failed))),
+        }
+    }
+}
+
+impl Session<'_> {
+    pub(crate) async fn policy(&self) -> Result<Policy, Failure> {
+        let response = self.api.send(self.request(Method::GET, &["acl"]).header(ACCEPT, HUJSON)).await?;
+        let Response { etag, body, .. } = self.api.success(response, "read the policy")?;
+        let missing =
+            || format!("{}'s API returned the policy without an ETag, so it cannot be updated safely", self.api.provider);
+        Ok(Policy { text: body, etag: etag.with_context(missing)? })
+    }
+
+    pub(crate) async fn validate(&self, text: &str) -> Result<(), Failure> {
+        let request = self.request(Method::POST, &["acl", "validate"]).header(CONTENT_TYPE, HUJSON).body(text.to_owned());
+        // An invalid policy also has status 200.
+        let warnings = warnings_in(&self.api.success(self.api.send(request).await?, "validate the policy")?.body);
+        let warnings = warnings.map_err(|why| anyhow!("{} rejects the new policy: {why}", self.api.provider))?;
+        warnings.iter().for_each(|warning| note(&format!("warning from {}: {warning}", self.api.provider)));
+        Ok(())
+    }
+
+    /// Replaces `old`. Returns false if the policy has changed since `old` was read.
+    pub(crate) async fn replace(&self, old: &Policy, text: &str) -> Result<bool, Failure> {
+        let request = self.request(Method::POST, &["acl"]).header(CONTENT_TYPE, HUJSON).header(IF_MATCH, &old.etag);
+        match self.api.send(request.body(text.to_owned())).await? {
+            response if response.status == StatusCode::PRECONDITION_FAILED => Ok(false),
+            response => self.api.success(response, "update the policy").map(|_| true),
+        }
+    }
+
+    /// The request for Headscale's machines. Its older API, the only one before 0.30, accepts no OAuth token.
+    pub(super) fn machines_request(&self) -> RequestBuilder {
+        match self.api.credentials {
+            Credentials::ApiKey(_) => self.api.request(Method::GET, &["v1", "node"]).bearer_auth(&self.token),
+            Credentials::OAuth { .. } => self.request(Method::GET, &["devices"]),
+        }
+    }
+
+    fn request(&self, method: Method, path: &[&str]) -> RequestBuilder {
+        self.api.request(method, &[&["v2", "tailnet", &self.api.tailnet], path].concat()).bearer_auth(&self.token)
+    }
+}
+
+impl Response {
+    fn field(&self, name: &str) -> Option<String> {
+        serde_json::from_str::<Value>(&self.body).ok()?.get(name)?.as_str().map(str::to_owned)
+    }
+}
+
+/// The warnings in an answer of `acl/validate`, with which a policy can still be saved, or else its errors.
+fn warnings_in(body: &str) -> Result<Vec<String>, String> {
+    let answer: Value = serde_json::from_str(body).unwrap_or_default();
+    let [errors, warnings] = ["errors", "warnings"].map(|kind| {
+        let of_entry = |entry: &Value| {
+            let texts = entry[kind].as_array().into_iter().flatten().filter_map(Value::as_str);
+            texts.map(|text| format!("{}: {text}", entry["user"].as_str().unwrap_or("policy"))).collect::<Vec<_>>()
+        };
+        answer["data"].as_array().into_iter().flatten().flat_map(of_entry).collect::<Vec<_>>()
+    });
+    match answer["message"].as_str().unwrap_or_default() {
+        message if errors.is_empty() && (message.is_empty() || !warnings.is_empty()) => Ok(warnings),
+        message => Err([vec![message.to_owned()], errors].concat().join("; ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_passes_and_an_error_names_its_cause() {
+        let answer =
+            |kind: &str| warnings_in(&format!(r#"{{"message": "found", "data": [{{"user": "group:a", "{kind}": ["why"]}}]}}"#));
+        assert_eq!(answer("warnings"), Ok(vec!["group:a: why".to_owned()]));
+        assert_eq!(answer("errors"), Err("found; group:a: why".to_owned()));
+        assert_eq!((warnings_in("{}"), answer("other")), (Ok(Vec::new()), Err("found".to_owned())));
+    }
+}
