@@ -44,7 +44,7 @@ fn relay_names(map: &Map) -> BTreeSet<&str> {
 }
 
 fn relays_in(map: &Map, id: RegionId) -> Vec<&Entry> {
-    map.entries_of(id).iter().filter(|entry| !entry.is_stun_copy()).collect()
+    map.entries_of(id).iter().filter(|entry| !entry.is_copy()).collect()
 }
 
 /// Describes how a fault has changed the entry `new[at]`.

@@ -7,7 +7,7 @@ use super::map::Map;
 use super::own_port::add_own_ports;
 use super::roots::Roots;
 use super::source::Sources;
-use super::verify::{Verified, verify};
+use super::verify::{Verified, named_relays, verify};
 use crate::base::failure::Failure;
 
 pub(super) struct Feed<'a> {
@@ -32,6 +32,6 @@ impl Feed<'_> {
             return Err(anyhow::anyhow!("nothing was published: {}", held_back.join("; ")).into());
         }
         fleet.held_back.extend(held_back);
-        Ok(Fleet { map, warnings, ..fleet })
+        Ok(Fleet { named: named_relays(&map).await, map, warnings, ..fleet })
     }
 }

@@ -19,6 +19,8 @@ pub(super) struct Fleet {
     pub(super) broken: Vec<String>,
     /// The names of the nodes in service that run on the same server as `causeway link`.
     pub(super) beside_link: Vec<String>,
+    /// The names of the nodes whose host name resolves to their published addresses.
+    pub(super) named: Vec<String>,
     /// Every member by name, whether or not the map lists it. Empty without a link token, or if the answering node runs a release
     /// before 0.5.0.
     pub(super) relays: BTreeMap<String, RelayFacts>,
@@ -37,7 +39,7 @@ impl Fleet {
             if !region.is_cross_listed() {
                 fleet.fixed_regions.push(region.id());
             }
-            let mut entries: Vec<Entry> = region.entries.iter().filter(|entry| !entry.is_stun_copy()).cloned().collect();
+            let mut entries: Vec<Entry> = region.entries.iter().filter(|entry| !entry.is_copy()).cloned().collect();
             // Undo any reordering for outages. The fleet lists a region's own nodes first, by name.
             let last = region.listed_last();
             entries.sort_by_key(|entry| match entry.role {
@@ -85,6 +87,6 @@ impl Fleet {
 pub(super) fn may_use(clients: &NetworkClients, region: &Region, entry: &Entry) -> bool {
     // If Headscale shuffles the region, any of its own entries may be the first.
     let may_be_first = region.entries.first() == Some(entry) || (entry.role == Role::Own && !entry.node.stun_only);
-    let is_named = |entry: &Entry| !entry.is_stun_copy() && clients.ideal_nodes.contains(&entry.name());
+    let is_named = |entry: &Entry| !entry.is_copy() && clients.ideal_nodes.contains(&entry.name());
     (clients.as_first_entry && may_be_first) || region.entries.iter().any(is_named)
 }

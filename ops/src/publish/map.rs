@@ -66,7 +66,7 @@ impl Map {
     /// The map that `causeway link` reports to the fleet: only the entries that lead to the fleet's nodes, without their
     /// suffixes.
     pub(crate) fn render_for_fleet(&self) -> DerpMap {
-        let entry = |entry: &Entry| (!entry.is_stun_copy()).then(|| entry.with_suffix(Suffix::None).render());
+        let entry = |entry: &Entry| (!entry.is_copy()).then(|| entry.with_suffix(Suffix::None).render());
         self.render_with(|region| region.kind() != Kind::PublicCopy, entry)
     }
 
@@ -124,9 +124,9 @@ impl Map {
         })
     }
 
-    /// Whether some region lists the relays of others after its own.
+    /// Whether some region has entries that must come after its own.
     pub(crate) fn has_failover(&self) -> bool {
-        self.regions.values().any(Region::is_cross_listed)
+        self.regions.values().any(Region::is_cross_listed) || self.entries().any(|entry| entry.role == Role::ByName)
     }
 }
 
@@ -181,7 +181,7 @@ impl Region {
     /// The region's own node that was moved to the end, against the order by name, because it runs on the same server as
     /// `causeway link`.
     pub(crate) fn listed_last(&self) -> Option<&Entry> {
-        let entries = || self.entries.iter().filter(|entry| !entry.is_stun_copy());
+        let entries = || self.entries.iter().filter(|entry| !entry.is_copy());
         let own: Vec<&Entry> = entries().take_while(|entry| entry.role == Role::Own).collect();
         let (last, before) = own.split_last()?;
         // An outage moves a node behind the substitutes too, and gives it a suffix.

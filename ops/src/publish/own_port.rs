@@ -112,7 +112,7 @@ mod tests {
             for (failover, expected) in [(Failover::On, with_failover), (Failover::Impossible, without)] {
                 let map = planned(&fetched, &Map::default(), failover);
                 assert_eq!((entries(&map).as_str(), map.render().validate()), (expected, Ok(())));
-                for entry in map.entries().filter(|entry| !entry.is_stun_copy()) {
+                for entry in map.entries().filter(|entry| !entry.is_copy()) {
                     let is_own_port = entry.relay == "a" && !entry.is_proxy();
                     let node = &entry.node;
                     assert_eq!((node.derp_port == 8443, node.cert_name.is_empty()), (is_own_port, !is_own_port), "{entry:?}");

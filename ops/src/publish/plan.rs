@@ -3,6 +3,7 @@
 //! A client tries a region's entries in order, so a failover map lists a region's own nodes, and then those of other regions. Any
 //! change to a region makes all its clients reconnect, so the plan keeps what is published unless there is a reason to change it.
 
+mod by_name;
 mod faults;
 mod members;
 #[cfg(test)]
@@ -126,17 +127,23 @@ fn relays(region: &Region, members: &Map, facts: &Facts<'_>) -> Vec<Entry> {
     }
 }
 
-/// Adds the proxies and STUN copies to the relays of a region, and gives all entries their places and suffixes.
+/// Adds the proxies and the copies to the relays of a region, and gives all entries their places and suffixes.
 fn finish(mut region: Region, members: &Map, facts: &Facts<'_>) -> Region {
     add_proxies(&mut region.entries, members);
-    let published = facts.published.entries_of(region.id());
+    let mut published = facts.published.entries_of(region.id()).to_vec();
+    published.retain(|entry| entry.role != Role::ByName);
+    let published = &published;
     region.entries = match facts.delivery {
         Delivery::Prompt(faults) => faults::arrange(&region, published, faults),
         Delivery::Observed(page) => versions::distinguish(&region, published, page),
         Delivery::Unobserved => region.entries.iter().map(|entry| entry.with_suffix(Suffix::None)).collect(),
     };
-    if facts.failover == Failover::On && region.is_cross_listed() {
-        add_stun_copies(&mut region.entries);
+    if facts.failover == Failover::On {
+        let by_name = by_name::entries(&region, members, facts);
+        if region.is_cross_listed() || !by_name.is_empty() {
+            add_stun_copies(&mut region.entries);
+        }
+        region.entries.extend(by_name);
     }
     region
 }
@@ -155,7 +162,7 @@ fn add_proxies(entries: &mut Vec<Entry>, members: &Map) {
 
 /// Repeats the region's first STUN entry until the region has `STUN_ENTRIES` of them.
 ///
-/// Substitutes answer no STUN, so without copies one lost packet would hide the region. The copies follow their entry wherever it
+/// Substitutes and entries by name answer no STUN, so without copies one lost packet would hide the region. The copies follow their entry wherever it
 /// is, so that the region keeps its size, on which Headscale's shuffle depends.
 fn add_stun_copies(entries: &mut Vec<Entry>) {
     let has_stun = |entry: &Entry| entry.node.stun_port().is_some();

@@ -1,15 +1,21 @@
 //! Verifies the changed entries of a map as a client would, before they are published.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use causeway_client::probe::{self, Check};
 use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::checks::Code;
+use futures::future::join_all;
 use futures::{StreamExt, stream};
+use tokio::time::timeout;
 
 use super::map::{Entry, Map};
 use super::roots::Roots;
 use crate::observe::doctor::{self, explain, is_unreachable};
 
 const CHECKS_AT_ONCE: usize = 16;
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Verified {
@@ -71,11 +77,24 @@ pub(super) async fn verify(roots: &Roots, map: Map, published: &Map) -> Verified
         };
         region.entries = std::mem::take(&mut region.entries).into_iter().filter_map(usable).collect();
         if had_relay && !has_relay(&region.entries) {
-            region.entries = before.iter().filter(|old| !old.is_stun_copy()).cloned().collect();
+            region.entries = before.iter().filter(|old| !old.is_copy()).cloned().collect();
         }
         !region.entries.is_empty()
     });
     verified
+}
+
+/// The relays whose host name leads to their published addresses, and to no other address of those families.
+pub(super) async fn named_relays(map: &Map) -> Vec<String> {
+    let check = async |entry: &Entry| {
+        let name = &entry.node.host_name;
+        let published =
+            Some(Vec::from_iter(entry.addresses())).filter(|all| !all.is_empty() && name.parse::<IpAddr>().is_err())?;
+        let mut found = timeout(LOOKUP_TIMEOUT, probe::dns::publishable_addresses(name)).await.ok()?;
+        found.retain(|found| published.iter().any(|address| address.is_ipv4() == found.is_ipv4()));
+        (!found.is_empty() && found.iter().all(|found| published.contains(found))).then(|| entry.relay.clone())
+    };
+    join_all(map.own_entries().map(check)).await.into_iter().flatten().collect()
 }
 
 /// Why a relay's direct port (`--own-port`) should not be listed before its reverse proxy.

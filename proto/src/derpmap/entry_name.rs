@@ -25,6 +25,10 @@ pub fn replaces_public_region(region: &Region) -> bool {
 /// The name suffix of an entry for a relay's proxy, which is listed in addition to the entry for the relay's own port.
 pub const PROXY_ENDING: &str = "@proxy";
 
+/// The name suffix of an entry that has a relay's host name but none of its addresses.
+#[doc(hidden)]
+pub const BY_NAME_ENDING: &str = "@name";
+
 /// The parts of an entry's name, without the [suffix](super::cross_listing::SUFFIX_SEPARATOR) that `causeway link` may append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryName<'a> {

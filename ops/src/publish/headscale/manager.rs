@@ -69,6 +69,9 @@ struct State {
     is_restarting: bool,
     /// A restart was interrupted, so Headscale may have another map than `delivered`.
     is_uncertain: bool,
+    /// `delivered` has one relay, and has just gained copies of its entry. Their order is not worth a second restart.
+    #[serde(default)]
+    ignores_order: bool,
     order: Order,
     edits: Edits,
 }
@@ -140,7 +143,7 @@ impl Manager {
         }
         self.status.served = Some(shuffle::served_part(&self.state.delivered, &served));
         let Some(shuffle) = Shuffle::between(&self.state.copied, &served) else { return Some(false) };
-        let is_right = shuffle.cancel(&self.state.delivered) == self.state.copied;
+        let is_right = self.state.ignores_order || shuffle.cancel(&self.state.delivered) == self.state.copied;
         self.state.order.learn(shuffle, run, is_right);
         Some(!is_right)
     }
@@ -227,6 +230,10 @@ impl Manager {
         self.restart(config).await?;
         note(&format!("restarted Headscale in {:.1} s {reason}", began.elapsed().as_secs_f64()));
         self.status.record_restart(reason.explain(&self.state.delivered, map));
+        self.state.ignores_order = map.own_entries().count() == 1
+            && self.state.delivered.own_entries().eq(map.own_entries())
+            && !self.state.delivered.has_failover()
+            && map.has_failover();
         self.state.delivered = map.clone();
         self.state.copied = copied;
         self.status.served = None;

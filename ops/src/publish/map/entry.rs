@@ -1,10 +1,12 @@
 //! One entry of a DERP region, and how its role is encoded in its name. No other file of `causeway link` parses or builds these
 //! names.
 
+use std::net::IpAddr;
+
 use causeway_client::Endpoint;
 use causeway_proto::derpmap::Node;
 use causeway_proto::derpmap::cross_listing::{SUFFIX_SEPARATOR, balancer_name};
-use causeway_proto::derpmap::entry_name::{PLACEHOLDER_ENDING, PROXY_ENDING, PUBLIC_ENDING};
+use causeway_proto::derpmap::entry_name::{BY_NAME_ENDING, PLACEHOLDER_ENDING, PROXY_ENDING, PUBLIC_ENDING};
 use causeway_proto::id::RegionId;
 
 const STUN_MARK: &str = "+stun";
@@ -30,6 +32,8 @@ pub(crate) enum Role {
     Proxy { of_substitute: bool },
     /// `a+stun1`: repeats the STUN server of an own node.
     StunCopy(u32),
+    /// `a@name`: repeats an own node without its addresses, for clients whose map is older than a change of address.
+    ByName,
     /// `1-2@public`: the second entry of Tailscale's region 1.
     Public,
     /// `1-2@placeholder`: has no address, so a client neither measures nor dials it.
@@ -77,6 +81,8 @@ impl Entry {
             (relay, Role::Public)
         } else if let Some(relay) = name.strip_suffix(PLACEHOLDER_ENDING) {
             (relay, Role::Placeholder)
+        } else if let Some(relay) = name.strip_suffix(BY_NAME_ENDING) {
+            (relay, Role::ByName)
         } else if let Some((relay, number)) = stun_copy {
             (relay, Role::StunCopy(number))
         } else if let Some(name) = name.strip_suffix(PROXY_ENDING) {
@@ -106,6 +112,7 @@ impl Entry {
             Role::Proxy { of_substitute: false } => format!("{relay}{PROXY_ENDING}"),
             Role::Proxy { of_substitute: true } => format!("{relay}@{region}{PROXY_ENDING}"),
             Role::StunCopy(number) => format!("{relay}{STUN_MARK}{number}"),
+            Role::ByName => format!("{relay}{BY_NAME_ENDING}"),
             Role::Public => format!("{relay}{PUBLIC_ENDING}"),
             Role::Placeholder => format!("{relay}{PLACEHOLDER_ENDING}"),
         }
@@ -125,8 +132,9 @@ impl Entry {
         matches!(self.role, Role::Proxy { .. })
     }
 
-    pub(crate) const fn is_stun_copy(&self) -> bool {
-        matches!(self.role, Role::StunCopy(_))
+    /// Whether the entry only repeats another. Such entries are added last, and take no part in any other decision.
+    pub(crate) const fn is_copy(&self) -> bool {
+        matches!(self.role, Role::StunCopy(_) | Role::ByName)
     }
 
     /// The outage number in the suffix, or 0 if no outage has renamed the entry.
@@ -156,6 +164,19 @@ impl Entry {
         entry.role = Role::Proxy { of_substitute: self.role == Role::Substitute };
         entry.node.stun_port = -1;
         entry
+    }
+
+    /// The addresses at which clients dial the entry without DNS.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        [&self.node.ipv4, &self.node.ipv6].into_iter().filter_map(|address| address.parse().ok())
+    }
+
+    /// The entry that reaches the same port through DNS. A disabled address family stays disabled.
+    pub(crate) fn by_name(&self) -> Self {
+        let [ipv4, ipv6] =
+            [&self.node.ipv4, &self.node.ipv6].map(|address| if address == "none" { "none" } else { "" }.to_owned());
+        let node = Node { ipv4, ipv6, stun_port: -1, ..self.node.clone() };
+        Self { relay: self.relay.clone(), role: Role::ByName, suffix: Suffix::None, node }
     }
 
     /// What Headscale's debug page shows of it. Addresses and pins are hidden.

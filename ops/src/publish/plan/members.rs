@@ -42,7 +42,7 @@ fn with_unlisted(fleet: &Fleet, published: &Map) -> Map {
             *region = old.with_entries(Vec::new());
         }
         // Copy all of the relay's entries, including that of its proxy if it has one.
-        region.entries.extend(old.entries.iter().filter(|old| old.relay == entry.relay && !old.is_stun_copy()).cloned());
+        region.entries.extend(old.entries.iter().filter(|old| old.relay == entry.relay && !old.is_copy()).cloned());
         region.entries.sort_by_key(Entry::name);
     }
     // Removing a region is not worth a map change of its own.
@@ -60,6 +60,6 @@ fn with_unlisted(fleet: &Fleet, published: &Map) -> Map {
     map
 }
 
-fn own_names(map: &Map) -> BTreeSet<&str> {
+pub(super) fn own_names(map: &Map) -> BTreeSet<&str> {
     map.own_entries().filter(|entry| !is_public_id(entry.node.region_id)).map(|entry| entry.relay.as_str()).collect()
 }

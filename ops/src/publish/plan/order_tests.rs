@@ -114,3 +114,52 @@ proptest! {
         prop_assert_eq!(order(nodes.entries_of(RegionId(901)).to_vec(), &sorted, noisy), sorted);
     }
 }
+
+/// A fleet whose relays have addresses, and names that lead there.
+fn named(text: &str) -> Fleet {
+    let mut map = map(text);
+    map.regions.values_mut().flat_map(|region| &mut region.entries).for_each(|entry| entry.node.ipv4 = "192.0.2.1".to_owned());
+    Fleet { named: map.own_entries().map(|entry| entry.relay.clone()).collect(), map, ..Fleet::default() }
+}
+
+#[test]
+fn a_verified_name_comes_last_and_stays() {
+    let fleet = named("a | b");
+    let first = planned(&fleet, &Map::default(), Failover::On);
+    assert_eq!(entries(&first), "a b@901 a@name | b a@902 b@name");
+    let last = &first.entries().last().expect("an entry").node;
+    assert_eq!((&*last.ipv4, last.stun_port(), Map::parse(&first.render())), ("", None, first.clone()));
+    let unverified = Fleet { named: Vec::new(), ..fleet.clone() };
+    assert_eq!(entries(&planned(&unverified, &Map::default(), Failover::On)), "a b@901 | b a@902");
+    assert_eq!(planned(&unverified, &first, Failover::On), first);
+    assert_eq!(entries(&planned(&fleet, &first, Failover::Impossible)), "a | b");
+
+    let single = planned(&named("a"), &Map::default(), Failover::On);
+    assert_eq!(Vec::from_iter(single.entries().map(Entry::name)), ["a", "a+stun1", "a+stun2", "a@name"]);
+    assert_eq!(planned(&Fleet::behind(&single), &single, Failover::On), single);
+}
+
+#[test]
+fn a_name_does_not_count_as_a_working_relay() {
+    let fleet = named("a | b");
+    let mut published = planned(&fleet, &Map::default(), Failover::On);
+    for symptom in [Symptom::Failing, Symptom::Refusing] {
+        let server = fleet.map.entries().find_map(Entry::server).expect("a relay");
+        let faults = [Fault { server, ..fault("a", symptom) }];
+        published = plan(&Facts { delivery: Delivery::Prompt(&faults), ..facts(&fleet, &published, Failover::On) }).map;
+        assert_eq!(entries(&published), "b@901 a~1 a@name | b a@902 b@name");
+    }
+}
+
+#[test]
+fn a_managed_headscale_with_substitutes_gets_names_with_the_next_relay() {
+    let age = std::time::Duration::ZERO;
+    let public =
+        Some(public::Facts { source: public::Source::Off, dropped: &[], alias_age: age, copy_age: age, is_attended: false });
+    for (before, now, expected) in
+        [("a", "a", "a a@name"), ("a | b", "a | b", "a b@901 | b a@902"), ("a", "a | b", "a b@901 a@name | b a@902 b@name")]
+    {
+        let published = planned(&Fleet { named: Vec::new(), ..named(before) }, &Map::default(), Failover::On);
+        assert_eq!(entries(&plan(&Facts { public, ..facts(&named(now), &published, Failover::On) }).map), expected);
+    }
+}

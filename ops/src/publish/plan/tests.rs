@@ -266,7 +266,7 @@ proptest! {
             prop_assert_eq!(link.settle(), 0);
             prop_assert_eq!(sizes(&link.published), sizes(&before));
             for region in link.published.regions.values() {
-                let relays = region.entries.iter().filter(|entry| !entry.is_stun_copy()).map(|node| link.symptoms.get(&node.relay));
+                let relays = region.entries.iter().filter(|entry| !entry.is_copy()).map(|node| link.symptoms.get(&node.relay));
                 let accepting: Vec<_> = relays.filter(|symptom| matches!(symptom, None | Some(Failing))).collect();
                 prop_assert!(!accepting.contains(&None) || accepting[0].is_none(), "{}", link.entries());
             }

@@ -52,7 +52,7 @@ pub(super) fn have_same_entries(one: &Map, other: &Map) -> bool {
 
 fn entries(map: &Map) -> Vec<Entry> {
     let mut entries: Vec<_> =
-        map.entries().filter(|entry| !entry.is_stun_copy()).map(|entry| entry.with_suffix(Suffix::None)).collect();
+        map.entries().filter(|entry| !entry.is_copy()).map(|entry| entry.with_suffix(Suffix::None)).collect();
     entries.sort_by_cached_key(Entry::name);
     entries
 }
