@@ -108,7 +108,7 @@ impl Fleet {
                 has_lost_clients: facts.has_lost_clients,
                 is_admission_verified: self.admission_of(node) == Admission::Verified,
                 has_open_network: self.has_open_network(node),
-                is_admission_fault_shared,
+                is_admission_fault_tolerable: is_admission_fault_shared || facts.refuses_only_strangers,
                 is_region_closed: !open_regions.contains(&entry.region_id()),
                 absence: absence.map(finding),
                 link: link.map(|fault| BrokenLink {

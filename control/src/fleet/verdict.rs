@@ -105,8 +105,9 @@ pub(crate) struct Evidence {
     pub(crate) is_admission_verified: bool,
     /// At least one network admits new clients.
     pub(crate) has_open_network: bool,
-    /// On most nodes, no network has verified admission sources, so clients may be no better off at another node.
-    pub(crate) is_admission_fault_shared: bool,
+    /// Clients may be no better off at another node: most nodes have no verified admission source, or this one has refused only
+    /// strangers.
+    pub(crate) is_admission_fault_tolerable: bool,
     /// No node of its region accepts new clients.
     pub(crate) is_region_closed: bool,
     /// Why the node is down or has not caught up. An ordinary restart causes such a finding too.
@@ -161,7 +162,7 @@ fn admission(evidence: &Evidence) -> Service {
     let has_outage = fails(Code::AdmissionUnavailable) || fails(Code::PolicyMissing);
     if evidence.has_open_network || !(has_outage || fails(Code::ApprovalsWithdrawn)) {
         Service::Usable
-    } else if has_outage && !evidence.is_admission_fault_shared {
+    } else if has_outage && !evidence.is_admission_fault_tolerable {
         Service::Broken
     } else {
         Service::Doubtful

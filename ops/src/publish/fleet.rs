@@ -17,6 +17,8 @@ pub(super) struct Fleet {
     pub(super) heard: Vec<String>,
     /// The names of the nodes that run, but fail the fleet's probes or cannot admit this network's clients.
     pub(super) broken: Vec<String>,
+    /// The names of the nodes that have announced their shutdown, and are not back yet.
+    pub(super) shut_down: Vec<String>,
     /// The names of the nodes in service that run on the same server as `causeway link`.
     pub(super) beside_link: Vec<String>,
     /// The names of the nodes whose host name resolves to their published addresses.
@@ -49,6 +51,15 @@ impl Fleet {
             regions.push(region.with_entries(entries));
         }
         Self { map: published.with_regions(regions), ..fleet }
+    }
+
+    /// Removes the nodes from `heard` that have another address in the `latest` map. They do not work at the one in `map`.
+    pub(super) fn forget_moved(&mut self, latest: &Map) {
+        let place = |map: &Map, name: &String| {
+            let node = &map.own_entries().find(|entry| entry.relay == *name)?.node;
+            Some([&node.host_name, &node.ipv4, &node.ipv6].map(String::clone))
+        };
+        self.heard.retain(|name| place(latest, name).is_none_or(|new| place(&self.map, name) == Some(new)));
     }
 
     /// What a member has reported about itself. `None` if the answering node has no report of it.

@@ -14,6 +14,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use causeway_client::Endpoint;
+use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_rpc::wire::tokens::NetworkClients;
 use futures::future::join_all;
@@ -33,6 +34,8 @@ const MISSES_MIN: u32 = 2;
 /// The number of failed probes that begins an outage if a node was down, and now accepts connections without answering.
 /// It is probably starting.
 const FAILURES_WHILE_STARTING: u32 = 4;
+/// The same for a node that has announced its shutdown. Docker and proxies accept connections while it starts again.
+const MISSES_WHILE_RESTARTING: u32 = 12;
 /// The fleet is asked in every round until a node has missed this many probes, and then once per [`ASK_PERIOD`].
 const MISSES_RECENT: u32 = 15;
 const ASK_PERIOD: Duration = Duration::from_secs(30);
@@ -63,6 +66,8 @@ pub(super) struct History {
     silences: u32,
     /// What is left of [`VERDICT_LAG`].
     verdict_lag: u32,
+    /// The node has announced its shutdown, and has answered no probe since.
+    is_restarting: bool,
 }
 
 /// One round of probes.
@@ -78,7 +83,16 @@ pub(super) struct Round<'a> {
 impl History {
     /// A node that has not been probed yet is treated like one that refuses connections, so it keeps its position in the map.
     pub(super) const fn new() -> Self {
-        Self { misses: 0, failures: 0, symptom: Some(Symptom::Refusing), regions: None, number: 1, silences: 0, verdict_lag: 0 }
+        Self {
+            misses: 0,
+            failures: 0,
+            symptom: Some(Symptom::Refusing),
+            regions: None,
+            number: 1,
+            silences: 0,
+            verdict_lag: 0,
+            is_restarting: false,
+        }
     }
 
     /// Combines a probe's reply with the fleet's verdict: it counts as failed if the fleet reports the node as broken. An
@@ -99,6 +113,7 @@ impl History {
         let failures_min = if was_down { FAILURES_WHILE_STARTING } else { MISSES_MIN };
         let is_miss = matches!(reply, Err(Symptom::Silent | Symptom::Failing)) && round.has_answer;
         self.misses = if is_miss { self.misses.saturating_add(1) } else { 0 };
+        self.is_restarting = reply.is_err() && (self.is_restarting || round.fleet.shut_down.contains(name));
         match reply {
             Ok(()) => {
                 (self.symptom, self.regions) = (None, None);
@@ -106,6 +121,7 @@ impl History {
             }
             Err(Symptom::Refusing) => self.symptom = Some(Symptom::Refusing),
             Err(_) if self.misses < MISSES_MIN => {}
+            Err(_) if self.is_restarting && self.misses < MISSES_WHILE_RESTARTING => self.symptom = Some(Symptom::Refusing),
             Err(_) if is_heard && round.is_fresh && round.fleet.map.proxy_of(name).is_none() => self.symptom = None,
             // A single probe can look as if it was accepted, when the node stops or returns during it.
             Err(Symptom::Failing) if self.failures < failures_min => {}
@@ -204,9 +220,12 @@ fn follow(probed: &mut Vec<(Target, History)>, fleet: &Fleet, published: &Map) {
 async fn refresh(fleet: &watch::Sender<Option<Fleet>>, token: Option<&TokenClient>) -> bool {
     let Some(token) = token else { return false };
     let Ok(Ok(answer)) = timeout(HTTPS_TIMEOUT, token.get_map(None)).await else { return false };
+    let latest = DerpMap::from_json(&answer.map).map(|map| Map::parse(&map)).unwrap_or_default();
     fleet.send_if_modified(|fleet| {
         if let Some(fleet) = fleet {
             (fleet.heard, fleet.broken, fleet.relays) = (answer.heard, answer.broken, answer.relays);
+            fleet.shut_down = answer.shut_down;
+            fleet.forget_moved(&latest);
         }
         false
     });
@@ -243,7 +262,17 @@ mod tests {
         }
     }
 
-    /// Probes are `a`nswered, `r`efused, `s`ilent, `f`ailing, silent but `h`eard by the fleet, or silent at every node (`o`). In
+    #[test]
+    fn the_fleet_does_not_vouch_for_a_former_address() {
+        let mut fleet = Fleet { map: map("a b"), heard: vec!["a".to_owned(), "b".to_owned()], ..Fleet::default() };
+        let mut latest = map("a b");
+        latest.regions.values_mut().for_each(|region| region.entries[0].node.ipv4 = "192.0.2.1".to_owned());
+        fleet.forget_moved(&latest);
+        assert_eq!(fleet.heard, ["b"]);
+    }
+
+    /// Probes are `a`nswered, `r`efused, `s`ilent, `f`ailing, silent but `h`eard by the fleet, silent at every node (`o`), or failing after a
+    /// planned shut`d`own. In
     /// capitals, the fleet calls the node broken.
     #[test]
     fn an_outage_begins_after_two_misses_and_ends_with_an_answer() {
@@ -259,6 +288,8 @@ mod tests {
             ("ahhhsh", "....S."),
             ("ahhff", "....F"),
             ("aooosa", "......"),
+            ("adddfffffa", "..RRRRRRR."),
+            ("addfffffffffffa", "..RRRRRRRRRRFF."),
             ("ssooa", "RSSS."),
             ("aAAa", "..F."),
             ("asAAa", "...F."),
@@ -273,10 +304,11 @@ mod tests {
                 let reply = match probe.to_ascii_lowercase() {
                     'a' => Ok(()),
                     'r' => Err(Symptom::Refusing),
-                    'f' => Err(Symptom::Failing),
+                    'f' | 'd' => Err(Symptom::Failing),
                     _ => Err(Symptom::Silent),
                 };
-                let fleet = Fleet { heard: Vec::from_iter((probe == 'h').then(|| "a".to_owned())), ..Fleet::default() };
+                let [heard, shut_down] = ['h', 'd'].map(|letter| Vec::from_iter((probe == letter).then(|| "a".to_owned())));
+                let fleet = Fleet { heard, shut_down, ..Fleet::default() };
                 let round = Round { fleet: &fleet, is_fresh: true, published: &map, has_answer: probe != 'o' };
                 let reply = history.with_verdict(reply, probe.is_uppercase());
                 states.push(match history.record(entry, reply, &round).map(|fault| fault.symptom) {

@@ -184,6 +184,7 @@ async fn ask(token: &TokenClient, report: Option<MapReport>) -> Result<Fleet, Fa
         fixed_regions,
         heard: answer.heard,
         broken: answer.broken,
+        shut_down: answer.shut_down,
         beside_link: answer.on_same_server,
         relays: answer.relays,
         ..Fleet::default()

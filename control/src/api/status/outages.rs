@@ -73,7 +73,8 @@ pub(crate) async fn log_outages(status: Status, cancel: CancellationToken) {
 impl Status {
     /// Whether the last heartbeat of `node` announced a graceful shutdown. False if its reports show that it is running again
     /// behind a broken mesh link.
-    fn has_shut_down(&self, node: NodeId) -> bool {
+    #[must_use]
+    pub fn has_shut_down(&self, node: NodeId) -> bool {
         self.fleet.usability.of(node).is_stopping && !self.fleet.still_reports(node)
     }
 

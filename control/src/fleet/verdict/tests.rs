@@ -65,7 +65,7 @@ fn probed(probes: impl Into<Vec<Observation>>) -> Evidence {
         has_lost_clients: false,
         is_admission_verified: false,
         has_open_network: false,
-        is_admission_fault_shared: false,
+        is_admission_fault_tolerable: false,
         is_region_closed: false,
         absence: None,
         link: None,
@@ -185,7 +185,7 @@ fn a_restart_keeps_failures_and_voids_proofs() {
 fn a_shared_admission_fault_fails_the_node_and_leaves_the_map() {
     let own = Evidence { degradations: vec![failure(Code::AdmissionUnavailable)], ..probed([passes(1)]) };
     assert_eq!(outcome(&own), (Failing, Service::Broken, 1));
-    assert_eq!(outcome(&Evidence { is_admission_fault_shared: true, ..own }), (Failing, Service::Doubtful, 1));
+    assert_eq!(outcome(&Evidence { is_admission_fault_tolerable: true, ..own }), (Failing, Service::Doubtful, 1));
 }
 
 #[test]
@@ -345,7 +345,7 @@ proptest! {
             prop::option::of((select(&PROOFS[..]), select(vec![Passed::Never, Passed::Elsewhere, Passed::BeforeMove]))),
             1..=4,
         ),
-        [is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_shared, works_for_clients] in any::<[bool; 6]>(),
+        [is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_tolerable, works_for_clients] in any::<[bool; 6]>(),
         faults in prop::collection::vec(Fault::any(), 1..10),
     ) {
         let probes = never_passed.into_iter().zip(TARGET..).map(|(failed, by)| match failed {
@@ -354,7 +354,7 @@ proptest! {
         });
         let has_clients = has_clients || works_for_clients;
         let mut evidence =
-            Evidence { is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_shared, works_for_clients, ..probed(Vec::from_iter(probes)) };
+            Evidence { is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_tolerable, works_for_clients, ..probed(Vec::from_iter(probes)) };
         for fault in faults {
             let before = judge(&evidence);
             fault.apply(&mut evidence);

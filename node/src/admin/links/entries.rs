@@ -1,6 +1,6 @@
 //! Compares the DERP map entries that clients hold with the fleet's current ones.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use causeway_control::ProbeTarget;
@@ -74,7 +74,16 @@ pub(super) fn in_service(status: &Status, cluster: &v1::ClusterStatus, findings:
         let has_broken_link = findings.iter().any(|finding| finding.code == Code::LinkDown && finding.node == Some(id));
         let availability = summary.availability();
         let is_serving = availability.works() && availability != v1::Availability::Maintenance;
+        let facts = status.relay_facts_of(id).unwrap_or_default();
+        let used_families = [facts.has_ipv4_clients, facts.has_ipv6_clients];
+        let Node { host_name, ipv4, ipv6, .. } = &target.entry;
+        let is_ipv6 = |address: &String| address.parse::<Ipv6Addr>().is_ok();
+        let has_ipv6 =
+            is_ipv6(ipv6) || is_ipv6(host_name) || used_families[1] || summary.proofs().any(|proof| proof == v1::Proof::Ipv6);
         is_serving.then(|| Relay {
+            used_families,
+            // Nearly every name has an IPv4 address.
+            families: [ipv4 != "none" && !is_ipv6(host_name), has_ipv6],
             name: record.name.clone(),
             entries: derp_map_entry(record)
                 .into_iter()

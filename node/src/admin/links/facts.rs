@@ -14,6 +14,7 @@ use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::tokens::NetworkClients;
 
 use super::Links;
+use super::closures::Closures;
 use super::hearing::Hearing;
 use crate::base::lifecycle::clock::now;
 use crate::dataplane::clients::ClientConnection;
@@ -52,7 +53,7 @@ impl Links {
         let logins = OutsideLogins::new(self.status.clone(), &node.advertise);
         let is_outside = move |client: &ClientConnection| logins.is_outside(client.facts().remote.ip().to_canonical());
         let work = async move {
-            let (mut distances, mut hearing) = (Distances::default(), Hearing::default());
+            let (mut distances, mut hearing, mut closures) = (Distances::default(), Hearing::default(), Closures::default());
             for tick in 0_u64.. {
                 let is_due = tick % TICKS_PER_SAMPLE == 0;
                 if is_due || clients.key_count() == 0 {
@@ -60,7 +61,10 @@ impl Links {
                     let logins = connections.iter().map(|client| (client.network, client.software.ideal_node.as_deref()));
                     let summary = summarise(logins, || links.entry_names());
                     let hears_clients = hearing.check(&connections, &is_outside, links.status.is_doubted(), now());
+                    let remotes = || connections.iter().map(|client| client.facts().remote.ip().to_canonical());
+                    let has_clients = |is_ipv4| remotes().any(|remote| remote.is_ipv4() == is_ipv4 && !remote.is_loopback());
                     links.status.update_relay_facts(|facts| {
+                        (facts.has_ipv4_clients, facts.has_ipv6_clients) = (has_clients(true), has_clients(false));
                         facts.clients = summary;
                         facts.hears_clients = hears_clients;
                         facts.has_lost_clients = !hears_clients && hearing.has_pinged();
@@ -81,7 +85,10 @@ impl Links {
                     } else {
                         distances.0.clone()
                     };
-                    links.status.update_relay_facts(|facts| facts.rtts_ms = rtts_ms);
+                    let refuses_only_strangers = closures.update(&links.admission.closed_networks(), &clients, now());
+                    links.status.update_relay_facts(|facts| {
+                        (facts.rtts_ms, facts.refuses_only_strangers) = (rtts_ms, refuses_only_strangers)
+                    });
                 }
                 links.status.tick(TICK).await;
             }

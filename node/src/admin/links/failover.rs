@@ -16,6 +16,10 @@ pub(crate) struct Relay {
     pub(super) host: Option<Host>,
     /// Whether the relay has room for another relay's clients, passes its probes, and has all its mesh links.
     pub(super) can_take_over: bool,
+    /// Whether clients are connected over IPv4 and over IPv6.
+    pub(super) used_families: [bool; 2],
+    /// Whether it is known to be reachable over IPv4 and over IPv6.
+    pub(super) families: [bool; 2],
 }
 
 impl Relay {
@@ -60,7 +64,7 @@ pub(super) fn missing_substitute(served: &DerpMap, relays: &[Relay]) -> Option<S
         }
     }
     if exposed.is_empty() {
-        return None;
+        return missing_family(served, relays);
     }
     let names = names(exposed.iter().copied());
     if exposed.iter().all(|relay| !relays.iter().any(|other| other.can_replace(relay))) {
@@ -73,6 +77,21 @@ pub(super) fn missing_substitute(served: &DerpMap, relays: &[Relay]) -> Option<S
          `causeway derpmap settings`",
         Vec::from_iter(regions).join(", ")
     ))
+}
+
+/// As [`missing_substitute`], for clients that have only the address family over which they are connected.
+fn missing_family(served: &DerpMap, relays: &[Relay]) -> Option<String> {
+    ["IPv4", "IPv6"].into_iter().enumerate().find_map(|(index, family)| {
+        let is_exposed = |relay: &&Relay| {
+            let is_replaceable = |region: &Region| relays.iter().any(|other| other.families[index] && other.can_replace(relay) && other.is_in(region));
+            relay.used_families[index] && !served.regions.values().filter(|region| relay.is_in(region)).all(is_replaceable)
+        };
+        let names = Some(names(relays.iter().filter(is_exposed))).filter(|names| !names.is_empty())?;
+        Some(format!(
+            "clients use {names} over {family}, but no substitute is known to have that: give another relay an {family} address, and \
+             publish it under `[advertise]`"
+        ))
+    })
 }
 
 /// Formats the relays' names as in "`a`, `b`".

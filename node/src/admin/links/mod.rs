@@ -3,6 +3,7 @@
 //! "Link" in this module means that process, which polls the fleet and delivers the DERP map to a control server (Headscale or
 //! Tailscale). Every node keeps the latest report of each link token, outside Raft.
 
+mod closures;
 mod entries;
 mod facts;
 mod failover;

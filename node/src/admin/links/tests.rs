@@ -52,7 +52,14 @@ const fn server(kernel: u64) -> Host {
 
 /// The link runs on server 0.
 fn relay(name: &str, on: u64) -> Relay {
-    Relay { name: name.to_owned(), entries: vec![entry(name)], host: Some(server(on)), can_take_over: true }
+    Relay {
+        name: name.to_owned(),
+        entries: vec![entry(name)],
+        host: Some(server(on)),
+        can_take_over: true,
+        used_families: [true, false],
+        families: [true, false],
+    }
 }
 
 /// A managed Headscale serves these regions, as in "a b | b a".
@@ -340,4 +347,14 @@ proptest! {
         prop_assert!(kept.problems.iter().all(|text| text.len() <= PROBLEM_LEN_MAX && !text.contains(char::is_control)));
         prop_assert_eq!(&Report::sanitised(&kept).message, &kept);
     }
+}
+
+#[test]
+fn a_substitute_must_have_the_address_family_of_the_connected_clients() {
+    let region = causeway_proto::derpmap::Region { nodes: vec![entry("a"), entry("b")], ..Default::default() };
+    let served = DerpMap { regions: [(region.region_id, region)].into(), ..DerpMap::default() };
+    let a = Relay { used_families: [true; 2], families: [true; 2], ..relay("a", 1) };
+    let gap = failover::missing_substitute(&served, &[a.clone(), relay("b", 2)]);
+    assert!(gap.is_some_and(|gap| gap.starts_with("clients use `a` over IPv6")));
+    assert_eq!(failover::missing_substitute(&served, &[a, Relay { families: [true; 2], ..relay("b", 2) }]), None);
 }

@@ -127,6 +127,11 @@ impl Network {
         Some(LinkReport { machines: self.pushed.load_full(), valid_until })
     }
 
+    /// Whether a list has been pushed, however old it is.
+    pub(crate) fn has_reported_machines(&self) -> bool {
+        self.pushed_valid_until.lock().is_some()
+    }
+
     /// Whether the last pushed list has the key, however old that list is. `None` if there is no list.
     pub(crate) fn was_reported(&self, key: &NodePublic) -> Option<bool> {
         self.pushed_valid_until.lock().map(|_| self.pushed.load().contains_key(key))

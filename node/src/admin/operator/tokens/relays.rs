@@ -38,12 +38,15 @@ pub(super) async fn describe(
         let (id, availability) = (NodeId(node.node_id), summary.availability());
         let accepts_connections = summary.heard && (availability.works() || availability == Availability::NotAdmitting);
         let has_broken_listener = availability == Availability::Failing && broken_listeners.contains(&id);
-        if has_broken_listener || (accepts_connections && is_closed && another_admits) {
+        let facts = parts.status.relay_facts_of(id).map(|facts| for_network(facts, network));
+        let refuses_machines = is_closed && facts.as_ref().is_none_or(|facts| !facts.refuses_only_strangers);
+        if has_broken_listener || (accepts_connections && refuses_machines && another_admits) {
             answer.broken.push(node.name.clone());
         } else if accepts_connections {
             answer.heard.push(node.name.clone());
+        } else if parts.status.has_shut_down(id) {
+            answer.shut_down.push(node.name.clone());
         }
-        let facts = parts.status.relay_facts_of(id).map(|facts| for_network(facts, network));
         // A reinstalled server has the same name as the dead node that it replaced. Prefer the one that is running.
         if summary.heard || !answer.relays.contains_key(&node.name) {
             answer.relays.insert(node.name.clone(), facts.unwrap_or_default());
