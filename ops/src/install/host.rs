@@ -1,5 +1,6 @@
 //! Installs a node's files, starts, reloads or stops it, and waits until it serves.
 
+pub(crate) mod access;
 pub(crate) mod detached;
 pub(crate) mod eviction;
 pub(crate) mod foreground;

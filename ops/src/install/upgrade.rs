@@ -20,7 +20,7 @@ use crate::base::values::parse_duration;
 use crate::client::connection::Settings;
 use crate::client::names::node_id_text;
 use crate::operate::release::Release;
-use crate::operate::rollout::{self, RolloutArgs};
+use crate::operate::rollout::{self, RolloutArgs, Step};
 
 /// A script that prints the machine's architecture, and then its node's status, or only the node's name if it is down.
 const IDENTIFY: &str = r#"
@@ -158,9 +158,13 @@ async fn roll_out(
         prepare(server, &releases[&server.architecture]).await?;
     }
 
-    let install = async |node: &str| {
+    let install = async |node: &str, step| {
         let server = servers.iter().find(|server| server.node.name == node).context("it could not be reached over SSH")?;
-        staging::activate(&Ssh::as_user(&server.destination)?, &releases[&server.architecture]).await
+        let (ssh, release) = (Ssh::as_user(&server.destination)?, &releases[&server.architecture]);
+        match step {
+            Step::Await => staging::await_apt(&ssh, node, release).await,
+            Step::Install => staging::activate(&ssh, release).await,
+        }
     };
     let UpgradeArgs { dry_run, wait, watch, even_if_crowded, even_if_unhealthy, .. } = args;
     let args =

@@ -119,7 +119,11 @@ pub(crate) async fn run(args: RolloutArgs, settings: &Settings, output: &mut Out
         return Err(Failure::Usage(format!("COMMAND must contain {PLACE}, which is replaced by the name of each node")));
     }
     let command = args.command.clone();
-    run_with(args, async |node: &str| run_command(&command, node).await, "--to", settings, output).await
+    let install = async |node: &str, step| match step {
+        Step::Await => Ok(()),
+        Step::Install => run_command(&command, node).await,
+    };
+    run_with(args, install, "--to", settings, output).await
 }
 
 /// Runs the operator's command. Its output goes to standard error, because standard output is for the rollout's result.
@@ -131,11 +135,19 @@ async fn run_command(command: &[String], node: &str) -> Result<(), Failure> {
     if ended.success() { Ok(()) } else { Err(anyhow!("COMMAND failed ({ended})").into()) }
 }
 
+/// What a rollout asks of its installer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Wait for all that the installation needs. The node still serves.
+    Await,
+    Install,
+}
+
 /// Runs a rollout in which `install` upgrades and restarts the named node. `way_back` completes the advice "roll back with" in
 /// errors.
 pub(crate) async fn run_with(
     args: RolloutArgs,
-    install: impl AsyncFn(&str) -> Result<(), Failure>,
+    install: impl AsyncFn(&str, Step) -> Result<(), Failure>,
     way_back: &str,
     settings: &Settings,
     output: &mut Output<'_>,
@@ -199,7 +211,7 @@ struct AtWork<F> {
     unrelated: gate::Unrelated,
 }
 
-impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
+impl<F: AsyncFn(&str, Step) -> Result<(), Failure>> AtWork<F> {
     async fn replace_all(&mut self, way_back: &str) -> Result<(), Failure> {
         while let Some((next, turn)) = self.next().await? {
             self.lock.acquire().await?;
@@ -275,12 +287,31 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
 
     async fn replace(&mut self, node: &Next, turn: Turn) -> Result<(), Failure> {
         note(&format!("{}: installing {} (last reported version: {})", node.name, self.rollout.to, node.version));
+        (self.install)(&node.name, Step::Await).await?;
         let before = self.before(node).await?;
         if node.is_heard {
             self.prepare(node, turn).await?;
         }
-        (self.install)(&node.name).await?;
+        let process = self.process_of(node).await;
+        if let Err(failure) = (self.install)(&node.name, Step::Install).await {
+            // The operator's own command may have left the node in any state.
+            if self.args.command.is_empty()
+                && process.is_some()
+                && self.process_of(node).await == process
+                && self.operator.undrain(node.node).await.is_ok()
+            {
+                note(&format!("{} has not restarted, and serves again", node.name));
+            }
+            return Err(failure);
+        }
         self.wait_restored(node, &before).await
+    }
+
+    /// The epoch of the node's process, if it runs.
+    async fn process_of(&mut self, node: &Next) -> Option<u64> {
+        let nodes = self.operator.cluster_status().await.ok()?.nodes;
+        let is_it = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == node.node.0);
+        nodes.iter().find(is_it).filter(|summary| summary.heard).map(|summary| summary.epoch)
     }
 
     async fn before(&mut self, node: &Next) -> Result<Before, Failure> {

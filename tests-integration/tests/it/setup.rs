@@ -361,6 +361,10 @@ fn a_laptop_checks_and_upgrades_two_nodes_over_its_own_ssh() -> anyhow::Result<(
         on_second(r#"sed -i "1i typo = 1" /etc/causeway/causewayd.toml"#).await?;
         ensure!(!laptop.run(upgrade, 1, "it would not start").await?.contains("installing"));
         on_second("sed -i 1d /etc/causeway/causewayd.toml; test ! -e /var/lib/causeway-release").await?;
+        // The installer fails after the drain.
+        on_second(r#"cp /usr/bin/mv /mv; rm /usr/bin/mv; echo "case \$3 in /usr/*) exit 1; esac; /mv \"\$@\"" >/usr/bin/mv; chmod +x /usr/bin/mv"#).await?;
+        laptop.run(upgrade, 1, "nyc-1 has not restarted, and serves again").await?;
+        on_second("cp /mv /usr/bin/mv; causeway cluster status --wait healthy=30s").await?;
 
         fs::write(at("logins"), "")?;
         let said = laptop.run(&upgrade.replace("new.tar", "other.tar new.tar"), 0, "nyc-1, fra-1 now run").await?;

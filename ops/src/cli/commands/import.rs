@@ -10,7 +10,7 @@ use crate::base::output::{Output, Table};
 use crate::cli::args::{DerperArgs, ImportCommand};
 use crate::install::derper::{Fate, Flags, Note, Options, convert};
 #[cfg(target_os = "linux")]
-use crate::install::host::programs::causewayd;
+use crate::install::host::{access, programs::causewayd, service::Service};
 use crate::install::import;
 
 /// The default directory in the paths that `--check` prints.
@@ -38,6 +38,10 @@ pub(crate) fn run(command: ImportCommand, output: &mut Output<'_>) -> Result<(),
     let into = |out: &Path| convert::convert(&flags, &environment, &options(&args, out)).map_err(Failure::Usage);
     let out = args.out.clone().unwrap_or_else(|| OUT_DEFAULT.into());
     let imported = into(&out)?;
+    #[cfg(target_os = "linux")]
+    if Service::here() == Service::Systemd && std::path::absolute(&out).is_ok_and(|out| out == Path::new(OUT_DEFAULT)) {
+        access::check(&imported.config.parse().unwrap_or_default(), Path::new(OUT_DEFAULT))?;
+    }
     let config_file = if args.check {
         // Validate the files in a temporary directory, but print the paths that they would really have.
         let temporary = tempfile::tempdir().context("failed to create a temporary directory")?;

@@ -12,6 +12,7 @@ use crate::base::signals::interrupted;
 use crate::base::values::OwnPort;
 use crate::cli::args::InitArgs;
 use crate::install::config::{Config, key};
+use crate::install::setup::change::listener::check_readable;
 use crate::install::setup::container::Role;
 use crate::install::setup::init::{Admission, Request, Started};
 use crate::install::setup::installation::Installation;
@@ -92,6 +93,7 @@ async fn set_up(
         adoption::prepare(installation, &mut request.node);
         let config = stop.run_until_cancelled(request.configure(installation)).await.context("interrupted")??;
         let text = installation.render(config.clone(), &args.node.set, &origin)?;
+        check_readable(&config, installation)?;
         embedded_relay::check_site(None, &config, args.host()).await?;
         embedded_relay::note_stun_port(None, &config);
         print_proxy_block(args.node.proxy, args.host(), &config);

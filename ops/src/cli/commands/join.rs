@@ -12,6 +12,7 @@ use crate::base::signals::interrupted;
 use crate::cli::args::JoinArgs;
 use crate::client::connection::Settings;
 use crate::client::token::TokenClient;
+use crate::install::setup::change::listener::check_readable;
 use crate::install::setup::container::Role;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::join::{self, Candidate, Request};
@@ -57,6 +58,7 @@ async fn set_up(
         Some(mut candidate) => {
             // Only a new installation needs these checks. An installed node keeps its listeners when it joins.
             if installation.existing.is_none() {
+                check_readable(&candidate.config, installation)?;
                 embedded_relay::check_site(None, &candidate.config, &request.node.host).await?;
                 embedded_relay::note_stun_port(None, &candidate.config);
             }

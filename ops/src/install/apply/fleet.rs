@@ -24,7 +24,7 @@ use crate::observe::health::Summary;
 use crate::operate::members::Members;
 use crate::operate::mesh_key;
 use crate::operate::release::Release;
-use crate::operate::rollout::{self, RolloutArgs};
+use crate::operate::rollout::{self, RolloutArgs, Step};
 use crate::operate::roster::{Removals, Roster, Store};
 use crate::publish::headscale::for_headscale;
 
@@ -143,9 +143,12 @@ impl Fleet {
         settings: &Settings,
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
-        let install = async |name: &str| {
+        let install = async |name: &str, step| {
             let place = self.asked.iter().position(|node| node.name == name).context("it is not among the nodes")?;
-            self.hosts[place].install(release, true).await
+            match step {
+                Step::Await => self.hosts[place].await_installer(release).await,
+                Step::Install => self.hosts[place].install(release, true).await,
+            }
         };
         let args = RolloutArgs { to: Some(release.version.clone()), ..args };
         rollout::run_with(args, install, way_back, &crate::operate::members::through_voter(&self.asked, settings).await?, output)

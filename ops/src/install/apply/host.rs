@@ -50,6 +50,10 @@ pub(crate) trait Host {
     async fn register(&self, node: &Node) -> Result<(), Failure>;
     /// Installs `release`. With `restarts`, a running node is restarted once.
     async fn install(&self, release: &Release, restarts: bool) -> Result<(), Failure>;
+    /// Waits until nothing would delay [`Self::install`].
+    async fn await_installer(&self, _release: &Release) -> Result<(), Failure> {
+        Ok(())
+    }
     /// Writes the node's files, and starts it, reloads it, or restarts it once it holds the maintenance lease.
     async fn settle(&self, wanted: &Wanted) -> Result<Settled, Failure>;
     /// Uninstalls the node `name`. With `how`, it first leaves its fleet.

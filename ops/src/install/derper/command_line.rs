@@ -72,7 +72,7 @@ impl Reader {
         }
         let lines = || text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
         let has_key = lines().any(|line| after_key(line.trim()).is_some());
-        let is_compose = lines().any(|line| line.trim().starts_with("image:"));
+        let is_compose = lines().any(|line| ["image:", "build:"].iter().any(|key| line.trim().starts_with(key)));
         let (mut words, mut key_indent, mut list) = (Vec::new(), None, "");
         for line in lines() {
             let (bare, indent) = (line.trim(), line.len() - line.trim_start().len());

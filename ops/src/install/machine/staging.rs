@@ -1,10 +1,14 @@
 //! Copies a release to a server and checks it there while the node serves, so that only the restart is left for later.
 
+use std::time::Duration;
+
 use anyhow::anyhow;
 use causeway_rpc::oldest_release;
+use tokio::time::Instant;
 
 use super::ssh::Ssh;
 use crate::base::failure::Failure;
+use crate::base::poll::{Polled, poll};
 use crate::install::paths::CONFIG;
 use crate::operate::release::{INSTALL, Release};
 
@@ -44,6 +48,11 @@ rm -rf "$1"
 [ "$4" = true ] || exit 0
 if [ "$(process)" = "$before" ] || ! systemctl --quiet is-active causeway; then /usr/bin/causeway machine here restart; fi
 "#;
+
+/// Prints apt's error if another process holds its lock.
+const APT_LOCK: &str = "LC_ALL=C apt-get check -qq -o DPkg::Lock::Timeout=0 2>&1 | grep 'Could not get lock' || true";
+const APT_WAIT: Duration = Duration::from_secs(300);
+const APT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Copies the release unless it is there, and returns the version that its program reports on that server.
 pub(crate) async fn stage(ssh: &Ssh<'_>, release: &Release) -> Result<String, Failure> {
@@ -85,6 +94,21 @@ pub(in crate::install) async fn check_config(
     Ok((!keys.is_empty()).then(|| keys.split_whitespace().map(str::to_owned).collect()))
 }
 
+/// Waits until apt is free on the server of the node `name`, if `release` is a package. Unattended upgrades lock it every day.
+pub(crate) async fn await_apt(ssh: &Ssh<'_>, name: &str, release: &Release) -> Result<(), Failure> {
+    if [".tar", ".tar.gz", ".tgz"].iter().any(|ending| release.source.ends_with(ending)) {
+        return Ok(());
+    }
+    let deadline = Instant::now() + APT_WAIT;
+    poll(APT_INTERVAL, async || {
+        let printed = ssh.script(APT_LOCK, &[]).await?;
+        let Some(lock) = printed.lines().find_map(|line| line.strip_prefix("E: ")) else { return Ok(Polled::Done(())) };
+        let late = anyhow!("apt stayed locked for {} s, and the node was not touched: {lock}", APT_WAIT.as_secs());
+        Ok(Polled::pending_until(deadline, Err(late.into())).noting(format!("{name} serves while it waits for apt: {lock}")))
+    })
+    .await
+}
+
 /// Installs the release. A package restarts a running node at once.
 pub(in crate::install) async fn install(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failure> {
     stage_and_install(ssh, release, false).await
@@ -107,4 +131,27 @@ pub(crate) async fn discard(ssh: &Ssh<'_>) {
 
 fn explain(failure: Failure, what: &str) -> Failure {
     if matches!(failure, Failure::Failed(_)) { anyhow!("{what}: {failure}").into() } else { failure }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn apts_lock_is_reported_only_while_it_is_held() -> anyhow::Result<()> {
+        if !std::path::Path::new("/usr/bin/apt-get").exists() {
+            causeway_test_support::skip("apt is not installed");
+            return Ok(());
+        }
+        let dir = tempfile::tempdir()?;
+        let [config, status, lock] = ["apt.conf", "status", "lock-frontend"].map(|name| dir.path().join(name));
+        std::fs::write(&config, format!("Dir {:?};\nDir::State::status {status:?};\n", dir.path()))?;
+        std::fs::write(status, "")?;
+        let printed = || std::process::Command::new("sh").args(["-c", APT_LOCK]).env("APT_CONFIG", &config).output();
+        let lock = std::fs::File::create(lock)?;
+        assert!(printed()?.stdout.is_empty());
+        rustix::fs::fcntl_lock(&lock, rustix::fs::FlockOperation::LockExclusive)?;
+        assert!(printed()?.stdout.starts_with(b"E: Could not get lock"));
+        Ok(())
+    }
 }

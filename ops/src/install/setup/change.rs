@@ -5,7 +5,7 @@
 
 mod address;
 pub(crate) mod comments;
-pub(super) mod listener;
+pub(crate) mod listener;
 mod maintenance;
 mod next_steps;
 pub(super) mod policy;
@@ -121,7 +121,7 @@ impl<'a> Change<'a> {
         let mut has_moved = false;
         if !new.has_same_values(&old) {
             check(&new.to_string(), false)?;
-            listener::check_files(&old, &new, installation).await?;
+            listener::check_files(&old, &new, installation)?;
             embedded_relay::check_site(Some(&old), &new, &new.get(key::ADVERTISE_HOST_NAME).unwrap_or_default()).await?;
             embedded_relay::note_stun_port(Some(&old), &new);
             was_reachable = reach.finds(&old).await;

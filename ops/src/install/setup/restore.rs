@@ -138,7 +138,7 @@ impl<'a> Rebuild<'a> {
             admission.policy()?;
         }
         let mut config = config::rebuild(&self.name, &self.server, node).await?;
-        check_files(&self.server.config.parse().unwrap_or_default(), &config, installation).await?;
+        check_files(&self.server.config.parse().unwrap_or_default(), &config, installation)?;
         if self.backup.has_policy() || admission.is_some() {
             require_policy(&mut config);
         } else if self.server.config.is_empty() || config.get(key::ADMISSION_REQUIRE_POLICY) == Some(true) {

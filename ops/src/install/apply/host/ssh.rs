@@ -127,6 +127,10 @@ impl Host for Machine {
         programs::record(&ssh, &release.sha256).await
     }
 
+    async fn await_installer(&self, release: &Release) -> Result<(), Failure> {
+        staging::await_apt(&Ssh::to(self).await?, &self.name, release).await
+    }
+
     async fn settle(&self, wanted: &Wanted) -> Result<Settled, Failure> {
         Ssh::to(self).await?.settle(wanted).await
     }

@@ -9,19 +9,16 @@ use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
-use tokio::process::Command;
 
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::install::config::{Config, key};
+use crate::install::host::access;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::{ANY, Certificate, Options, PublicPorts, claim_port, no_acme_port, use_acme};
 use crate::install::setup::own_port;
 use crate::install::setup::ports::Ports;
 use crate::install::setup::proxy::is_proxied;
-
-/// The systemd unit hides these directories from the service.
-const HIDDEN_DIRS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
 pub(crate) fn source(config: &Config) -> Certificate {
     match (config.get(key::TLS_CERT_FILE), config.get(key::TLS_KEY_FILE)) {
@@ -129,8 +126,8 @@ fn remove_source(config: &mut Config, present: &Certificate) {
 }
 
 /// Checks what `causewayd --check` does not: that the certificate is for the host, and that the service can read its files.
-pub(crate) async fn check_files(old: &Config, new: &Config, installation: &Installation) -> Result<(), Failure> {
-    let Certificate::Files { cert_file, key_file } = source(new) else { return Ok(()) };
+pub(crate) fn check_files(old: &Config, new: &Config, installation: &Installation) -> Result<(), Failure> {
+    let Certificate::Files { cert_file, .. } = source(new) else { return Ok(()) };
     let are_new = source(old) != source(new);
     let host = new.get(key::ADVERTISE_HOST_NAME).unwrap_or_default();
     let is_new_pair = are_new || !new.has_same_value(old, key::ADVERTISE_HOST_NAME.name);
@@ -140,18 +137,12 @@ pub(crate) async fn check_files(old: &Config, new: &Config, installation: &Insta
             cert_file.display()
         )));
     }
-    if !are_new || !installation.has_systemd() {
-        return Ok(());
-    }
-    // The systemd unit gives the service access to this directory at each start.
-    let own_dir = installation.file.with_file_name("");
-    for file in [cert_file, key_file] {
-        let target = file.canonicalize().unwrap_or_else(|_| file.clone());
-        if !target.starts_with(&own_dir) && is_hidden_from_service(&target).await {
-            return Err(Failure::Usage(format!("the service cannot read {}: copy it to {}", file.display(), own_dir.display())));
-        }
-    }
-    Ok(())
+    if are_new { check_readable(new, installation) } else { Ok(()) }
+}
+
+/// Fails if `installation` runs as a service that could not read the files of `config`.
+pub(crate) fn check_readable(config: &Config, installation: &Installation) -> Result<(), Failure> {
+    if installation.has_systemd() { access::check(config, &installation.file.with_file_name("")) } else { Ok(()) }
 }
 
 fn is_for_another_host(cert_file: &Path, host: &str) -> bool {
@@ -159,15 +150,4 @@ fn is_for_another_host(cert_file: &Path, host: &str) -> bool {
     let Ok(name) = ServerName::try_from(host) else { return false };
     let mut chain = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
     chain.all(|der| ParsedCertificate::try_from(&der).is_ok_and(|parsed| verify_server_name(&parsed, &name).is_err()))
-}
-
-async fn is_hidden_from_service(file: &Path) -> bool {
-    if HIDDEN_DIRS.iter().any(|dir| file.starts_with(dir)) {
-        return true;
-    }
-    // The test runs as the service's user, but with a different primary group. Otherwise the node could use /proc to reach the
-    // test process's files, which are outside its sandbox.
-    let account = ["--reuid=causeway", "--regid=65534", "--init-groups"];
-    let test = Command::new("setpriv").args(account).args(["test", "!", "-r"]).arg(file).output().await;
-    test.is_ok_and(|output| output.status.success())
 }
