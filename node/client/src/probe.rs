@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 use crate::error::{ConfigError, MapError};
 use crate::{ClientBuilder, Endpoint, derpmap, private_file};
 pub use addresses::{check_port, is_own_address, resolve, udp_socket_to};
-pub use bridge::bridge_gateways;
+pub use bridge::{bridge_gateways, is_in_container};
 pub use check::{Check, Status, Step};
 pub use https::{check_certificate, check_https, classify, needs_trusted_ca, presented_certificate, without_verification};
 pub use stun::{STUN_PREFIX, check_stun};

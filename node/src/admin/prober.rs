@@ -103,9 +103,6 @@ pub(crate) fn start(settings: Option<&ProberSettings>, data_dir: &Path, control:
     node.handles.register(keys.clone());
     node.exporter.add(|registry| metrics.register(registry));
     let Some(settings) = settings else { return Probes(None) };
-    if settings.checks_addresses {
-        addresses::start(settings.interval, node);
-    }
 
     let mut client = ClientBuilder::new(NodePrivate::generate()).preferred(false).prober(true);
     if let Some(trust) = &settings.trust {
@@ -115,6 +112,9 @@ pub(crate) fn start(settings: Option<&ProberSettings>, data_dir: &Path, control:
     let (baseline, changes) = watch::channel(Baseline::load(&file));
     let steps = Steps { client, keys, router: Arc::clone(&node.router) };
     let prober = Arc::new(Prober { status: control.status.clone(), steps, baseline, latest: Mutex::default(), metrics });
+    if settings.checks_addresses {
+        addresses::start(Arc::clone(&prober), settings.interval, node);
+    }
     let run = join4(
         Schedule::new(Arc::clone(&prober), settings.interval).run(),
         own_ports::keep_dialling(Arc::clone(&prober)),

@@ -17,6 +17,12 @@ pub fn bridge_gateways() -> &'static [IpAddr] {
     &GATEWAYS
 }
 
+/// Whether this process runs in a container of Docker or Podman.
+#[must_use]
+pub fn is_in_container() -> bool {
+    MARKERS.iter().any(|marker| std::path::Path::new(marker).exists())
+}
+
 fn find(read: impl Fn(&str) -> Option<String>) -> Vec<IpAddr> {
     if MARKERS.iter().all(|marker| read(marker).is_none()) {
         return Vec::new();

@@ -45,7 +45,7 @@ impl BindError {
     pub(crate) fn new(field: &'static str, address: SocketAddr, source: io::Error) -> Self {
         let hint = match source.kind() {
             io::ErrorKind::AddrInUse => " (stop the program that uses it, or choose another port)",
-            io::ErrorKind::PermissionDenied if std::path::Path::new("/.dockerenv").exists() => {
+            io::ErrorKind::PermissionDenied if causeway_client::probe::is_in_container() => {
                 " (ports below 1024 need CAP_NET_BIND_SERVICE; with no-new-privileges, Docker before 24 grants it only to user 0)"
             }
             io::ErrorKind::PermissionDenied => " (ports below 1024 need CAP_NET_BIND_SERVICE)",
