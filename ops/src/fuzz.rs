@@ -18,7 +18,7 @@ use crate::install::setup::ipv6::stable_address;
 use crate::install::{derper, guard, local, provider};
 use crate::operate::{backup, policy};
 use crate::publish::map::Entry;
-use crate::publish::{headscale, tailscale};
+use crate::publish::{headscale, policy::text as regions};
 
 pub const TARGETS: &[(&str, Target)] = &[
     ("arguments", |data| drop(args::Cli::try_parse_from(String::from_utf8_lossy(data).lines()))),
@@ -85,8 +85,8 @@ fn tailnet_policy(file: &str) {
     let map =
         br#"{"Regions":{"900":{"RegionID":900,"RegionCode":"a","Nodes":[{"Name":"a","RegionID":900,"HostName":"a.test"}]}}}"#;
     let map = DerpMap::from_json(map).expect("valid");
-    drop((policy::text::own_regions(file, "fleet", &map), tailscale::policy::lost_values(file, &map)));
-    drop(policy::text::with_regions(file, "fleet", &map));
+    drop((regions::own_regions(file, "fleet", &map), regions::lost_values(file, &map)));
+    drop(regions::with_regions(file, "fleet", &map));
 }
 
 #[test]

@@ -63,7 +63,8 @@ pub(super) struct Published {
 
 impl Destination<'_> {
     /// The fleet's regions, as they were last published here.
-    pub(super) async fn read(&mut self) -> Result<Map, Failure> {
+    pub(super) async fn read(&mut self) -> Result<Written, Failure> {
+        let mut others = Vec::new();
         let map = match self {
             Self::Headscale(file) => {
                 let text = read_map(file).ok().filter(|text| text.starts_with(HEADER));
@@ -73,10 +74,11 @@ impl Destination<'_> {
                 let policy = tailnet.api.log_in().await?.policy().await.inspect_err(|_| tailnet.api.log_out())?;
                 let found = own_regions(&policy.text, tailnet.fleet, &DerpMap::default());
                 tailnet.observed.record(found.clone(), &found, SystemTime::now());
+                others = other_ids(&policy.text, tailnet.fleet);
                 Some(found)
             }
         };
-        Ok(Map::parse(&map.unwrap_or_default()))
+        Ok(Written { map: Map::parse(&map.unwrap_or_default()), conflicts: Vec::new(), other_ids: others })
     }
 
     pub(super) async fn write(&mut self, map: &Map, dry_run: bool) -> Result<(Written, Published), Failure> {

@@ -44,7 +44,7 @@ impl<'a> Publisher<'a> {
 
     /// Reads what an earlier process has published.
     pub(super) async fn load(&mut self) -> Result<(), Failure> {
-        self.written.map = self.destination.read().await?;
+        self.written = self.destination.read().await?;
         self.observe().await;
         Ok(())
     }

@@ -5,6 +5,7 @@ mod failover;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Output, Stdio};
+use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
+use tokio::task::JoinSet;
 
 fn sync(cluster: &Cluster, from: &str) -> Command {
     sync_from(cluster, &cluster.node(from).listeners.derp)
@@ -157,12 +159,17 @@ async fn the_map_is_published_while_headscale_is_down() -> anyhow::Result<()> {
     cluster.finish(&["a-1"], &Expected::default().line("admission_unavailable")).await
 }
 
-/// The policy file endpoints, as Tailscale documents them.
+/// The secret of the only OAuth client of the stand-in for Headscale.
+pub(crate) const CLIENT_SECRET: &str = "hskey-client-0123456789ab-secret";
+
+/// The policy file endpoints, as Tailscale documents them, and what Headscale 0.30.0-beta.1 was seen to add.
 #[derive(Default)]
-struct Tailnet {
-    policy: String,
+pub(crate) struct Tailnet {
+    pub(crate) policy: String,
     version: u32,
-    writes: u32,
+    pub(crate) writes: u32,
+    /// Headscale has `policy.mode: file`.
+    pub(crate) is_read_only: bool,
     /// Somebody adds this line between the next validation and the write.
     concurrent_edit: Option<&'static str>,
     rejection: Option<&'static str>,
@@ -175,7 +182,11 @@ impl Tailnet {
         };
         let error = |status, message: &str| (status, format!("{{\"message\":\"{message}\"}}"));
         let is_hujson = has("Content-Type", "application/hujson");
-        match (request.method.unwrap(), request.path.unwrap().strip_prefix("/api/v2/").unwrap()) {
+        match (request.method.unwrap(), request.path.unwrap().trim_start_matches("/api/v2/")) {
+            ("GET", "/version") => (200, r#"{"version":"v0.30.0-beta.1","commit":"unknown"}"#.to_owned()),
+            ("POST", "oauth/token") if body.ends_with(&format!("client_id=0123456789ab&client_secret={CLIENT_SECRET}")) => {
+                (200, r#"{"access_token":"token","expires_in":3600}"#.to_owned())
+            }
             ("POST", "oauth/token") if body == "grant_type=client_credentials&client_id=id&client_secret=s%26cret" => {
                 (200, r#"{"access_token":"token","expires_in":3600}"#.to_owned())
             }
@@ -187,6 +198,11 @@ impl Tailnet {
                 }
                 self.rejection.map_or((200, "{}".to_owned()), |message| error(200, message))
             }
+            ("GET", "tailnet/-/devices") => {
+                let device = serde_json::json!({ "id": "1", "name": "nas.tailnet.internal", "nodeKey": format!("nodekey:{}", "5c".repeat(32)) });
+                (200, serde_json::json!({ "devices": [device] }).to_string())
+            }
+            ("POST", "tailnet/-/acl") if self.is_read_only => error(400, "update is disabled for modes other than 'database'"),
             ("POST", "tailnet/-/acl") if !has("If-Match", &format!("\"{}\"", self.version)) => error(412, "precondition failed"),
             ("POST", "tailnet/-/acl") if is_hujson => {
                 (self.policy, self.version, self.writes) = (body.to_owned(), self.version + 1, self.writes + 1);
@@ -195,6 +211,19 @@ impl Tailnet {
             _ => error(404, "not found"),
         }
     }
+}
+
+/// Serves `policy` until the returned set is dropped. Also returns the URL.
+pub(crate) async fn serve(policy: &str) -> anyhow::Result<(String, Arc<Mutex<Tailnet>>, JoinSet<()>)> {
+    let (listener, mut server) = (TcpListener::bind("127.0.0.1:0").await?, JoinSet::new());
+    let tailnet = Arc::new(Mutex::new(Tailnet { policy: policy.to_owned(), ..Tailnet::default() }));
+    let (url, served) = (format!("http://{}", listener.local_addr()?), Arc::clone(&tailnet));
+    server.spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            drop(serve_one(stream, &served).await);
+        }
+    });
+    Ok((url, tailnet, server))
 }
 
 async fn serve_one(mut stream: TcpStream, tailnet: &Mutex<Tailnet>) -> anyhow::Result<()> {

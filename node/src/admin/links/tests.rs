@@ -351,10 +351,10 @@ proptest! {
 
 #[test]
 fn a_substitute_must_have_the_address_family_of_the_connected_clients() {
-    let region = causeway_proto::derpmap::Region { nodes: vec![entry("a"), entry("b")], ..Default::default() };
+    let region = Region { nodes: vec![entry("a"), entry("b")], ..Default::default() };
     let served = DerpMap { regions: [(region.region_id, region)].into(), ..DerpMap::default() };
     let a = Relay { used_families: [true; 2], families: [true; 2], ..relay("a", 1) };
-    let gap = failover::missing_substitute(&served, &[a.clone(), relay("b", 2)]);
+    let gap = super::failover::missing_substitute(&served, &[a.clone(), relay("b", 2)]);
     assert!(gap.is_some_and(|gap| gap.starts_with("clients use `a` over IPv6")));
-    assert_eq!(failover::missing_substitute(&served, &[a, Relay { families: [true; 2], ..relay("b", 2) }]), None);
+    assert_eq!(super::failover::missing_substitute(&served, &[a, Relay { families: [true; 2], ..relay("b", 2) }]), None);
 }

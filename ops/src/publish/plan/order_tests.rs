@@ -3,7 +3,8 @@ use proptest::prelude::*;
 
 use super::substitutes::order;
 use super::*;
-use crate::publish::testing::{entries, map, planned};
+use crate::publish::fault::Symptom;
+use crate::publish::testing::{entries, facts, fault, map, planned};
 
 fn fleet_of(text: &str) -> Fleet {
     Fleet { map: map(text), ..Fleet::default() }

@@ -161,7 +161,9 @@ fn is_up_to_date(property: &CstObjectProp, region: &Region, marker: &str) -> Res
         Some(found) if found.starts_with(marker) => Ok(present.as_ref() == Some(region)),
         Some(found) => Err(format!("region {id} belongs to another fleet ({found}): pass that --fleet, or change region.id")),
         None if shares_a_host => Ok(false),
-        None => Err(format!("region {id} is in use, and lists no node of this fleet: remove it, or change region.id")),
+        None => Err(format!(
+            "region {id} is in use, and lists no node of this fleet: remove it, or change region.id. For a node from `join`, run `causeway node leave`, and join again with a free --region-id"
+        )),
     }
 }
 

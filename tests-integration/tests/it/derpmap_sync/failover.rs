@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
-use super::{Tailnet, outcome, serve_one};
+use super::{Tailnet, outcome};
 use crate::derpmap::wait_shown;
 use crate::prober::{forward_without_packets, restart_with, wait_two_rounds};
 
@@ -33,7 +33,7 @@ struct Site {
     token: String,
     api: String,
     tailnet: Arc<Mutex<Tailnet>>,
-    server: JoinSet<()>,
+    _server: JoinSet<()>,
 }
 
 impl Site {
@@ -44,21 +44,8 @@ impl Site {
     async fn of(cluster: Cluster, policy: &str) -> anyhow::Result<Self> {
         let (_, printed) = outcome(&cluster.causeway("a-1", &["token", "link"]).await?);
         let token = printed.split([' ', '\n', '"']).find(|word| word.starts_with("cwl1:")).context(printed.clone())?.to_owned();
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let tailnet = Arc::new(Mutex::new(Tailnet { policy: policy.to_owned(), ..Tailnet::default() }));
-        let mut site = Self {
-            cluster,
-            token,
-            api: format!("http://{}", listener.local_addr()?),
-            tailnet: Arc::clone(&tailnet),
-            server: JoinSet::new(),
-        };
-        site.server.spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                drop(serve_one(stream, &tailnet).await);
-            }
-        });
-        Ok(site)
+        let (api, tailnet, server) = super::serve(policy).await?;
+        Ok(Self { cluster, token, api, tailnet, _server: server })
     }
 
     fn sync(&self) -> Command {

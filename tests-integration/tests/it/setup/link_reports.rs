@@ -5,16 +5,21 @@ use std::time::SystemTime;
 use anyhow::ensure;
 use causeway_client::{Endpoint, token};
 use causeway_proto::derpmap::{DerpMap, Node};
+use causeway_proto::key::NodePrivate;
 use causeway_proto::time::unix_us;
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
+use causeway_rpc::wire::networks::{Machine, NameList};
 use causeway_rpc::wire::tokens::{Answer, Delivery, GetMap, Join, MapChange, MapReport, Request, Use, request};
 use causeway_test_support::own_loopback;
-use causeway_tests_integration::cluster::wait_for;
+use causeway_tests_integration::client::TestClient;
+use causeway_tests_integration::cluster::{Cluster, wait_for};
+use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::metrics::http_get;
 use prost::Message;
 use serde_json::json;
 
 use super::{DEADLINE, Network, Ports, Shell, VERIFIED, netns, spare_port, word};
+use crate::verify_service::VerifyService;
 
 const NODE: &str = "causewayd --config node/causewayd.toml";
 const STATUS: &str = "causeway status | tr -s ' '";
@@ -25,10 +30,48 @@ async fn get_map(link_token: &str, port: u16, report: Option<&MapReport>) -> any
 }
 
 pub(super) async fn ask(ticket: &Ticket, port: u16, request: request::Kind) -> anyhow::Result<Answer> {
-    let endpoint = Endpoint::at((own_loopback(), port).into(), "relay.test");
+    ask_at(ticket, (own_loopback(), port).into(), request).await
+}
+
+async fn ask_at(ticket: &Ticket, address: std::net::SocketAddr, request: request::Kind) -> anyhow::Result<Answer> {
+    let endpoint = Endpoint::at(address, "relay.test");
     let mut session = token::connect(&endpoint, ticket.secret()).await?;
     session.send(&Request { kind: Some(request) }.encode_to_vec()).await?;
     Ok(Answer::decode(&session.receive().await?[..])?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_without_its_admission_source_keeps_its_clients_until_it_refuses_a_listed_machine() -> anyhow::Result<()> {
+    let (cluster, machine) = (Cluster::start(2, 1, &[]).await?, NodePrivate::generate());
+    let [cut, working] = [VerifyService::start(Vec::new()).await?, VerifyService::start(Vec::new()).await?];
+    for (node, source) in [("a-1", &cut), ("b-1", &working)] {
+        cluster.reconfigure(node, &["admission.open=false", "admission.sources=['verify_url']"])?;
+        crate::prober::restart_with(&cluster, node, &format!("admission.verify_url={}", source.url)).await?;
+    }
+    let printed = String::from_utf8(cluster.causeway("a-1", &["token", "link"]).await?.stdout)?;
+    let ticket = Ticket::parse(Kind::Link, &word(&printed.replace('"', " "), "cwl1:")?)?;
+    let port = cluster.node("b-1").listeners.derp.parse::<std::net::SocketAddr>()?;
+    let listed = Machine {
+        key: machine.public().as_bytes().to_vec().into(),
+        id: "1".to_owned(),
+        name: "nas".to_owned(),
+        ..Machine::default()
+    };
+    ask_at(&ticket, port, request::Kind::Names(NameList { machines: vec![listed], count: 1, ..NameList::default() })).await?;
+    let broken = async || Ok::<_, anyhow::Error>(ask_at(&ticket, port, request::Kind::GetMap(GetMap::default())).await?.broken);
+
+    cut.fail();
+    ensure!(TestClient::connect(&cluster, "a-1").await.is_err());
+    cluster.wait_says("b-1", "status", Some(1), "is unavailable").await?;
+    ensure!(TestClient::connect(&cluster, "a-1").await.is_err());
+    cluster.wait_says("b-1", "client refusals", Some(0), "a-1").await?;
+    ensure!(broken().await?.is_empty());
+    wait_for("the relay to count as broken", DEADLINE, async || {
+        ensure!(TestClient::connect_as(&cluster, "a-1", machine.clone()).await.is_err());
+        Ok((broken().await? == ["a-1"]).then_some(()))
+    })
+    .await?;
+    cluster.finish(&["a-1", "b-1"], &Expected::default().line("admission")).await
 }
 
 /// Says that Headscale serves the fleet's map.

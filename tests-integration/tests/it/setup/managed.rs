@@ -1,6 +1,7 @@
 //! `link --manage` and the manager, with a real Headscale that starts from its example configuration.
 
 mod effective;
+mod policy;
 mod public_relays;
 mod restarts;
 mod supervised;
@@ -23,6 +24,8 @@ struct Server {
     /// First, so that it stops Headscale before the shell removes its directory.
     _headscale: Launcher,
     shell: Shell,
+    /// The node's server.
+    fra: Shell,
     /// What `init` has printed.
     tokens: String,
     _node: Child,
@@ -47,7 +50,7 @@ fn with_server(test: impl AsyncFnOnce(&Server, &Shell) -> anyhow::Result<()> + S
         let fra = Shell::on_loopback()?;
         let (node, tokens) =
             fra.start(&format!("causeway init {} --open --region fra", loopback_options()?), "foreground").await?;
-        let server = Server { _headscale: launcher, shell, tokens, _node: node };
+        let server = Server { _headscale: launcher, shell, fra, tokens, _node: node };
         let steps = async {
             server.shell.run("chown 7:8 config.yaml; chmod 640 config.yaml; cp config.yaml stock; ./restart", 0, "").await?;
             test(&server, &server.shell).await
@@ -167,7 +170,11 @@ fn a_failed_installation_leaves_everything_as_it_was() -> anyhow::Result<()> {
             ensure!(server.starts().await? == starts, "{fault}");
             hs.run(&format!("{repair}; cmp stock config.yaml; ! ls | grep -E 'default|causeway-derp|before'"), 0, "").await?;
         }
-        Ok(())
+        // The check passes before the edit, and fails after it.
+        server.starts().await?;
+        hs.run(&server.link(&format!("{MANAGE} --check-command 'cmp stock config.yaml'"))?, 1, "--check-command reports").await?;
+        ensure!(server.starts().await? == 0);
+        hs.run("cmp stock config.yaml", 0, "").await.map(drop)
     })
 }
 
