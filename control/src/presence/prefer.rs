@@ -52,8 +52,8 @@ impl fmt::Display for Validity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Own => f.write_str("own client"),
-            Self::Live => f.write_str("watch stream live"),
-            Self::Late => f.write_str("watch stream live, its heartbeat late"),
+            Self::Live => f.write_str("heard from directly"),
+            Self::Late => f.write_str("heard from directly, its heartbeat late"),
             Self::Vouched(peer) => write!(f, "reachable through {peer}"),
             Self::Unfenced => f.write_str("known from Raft, not fenced, not yet connected"),
             Self::Lost => f.write_str("not valid: watch stream lost, and no route through another node"),
@@ -220,7 +220,7 @@ mod tests {
         };
         let own = Candidate { validity: Validity::Own, home: false, rank: Rank::default(), ..other };
         assert!(own.preference() > other.preference());
-        assert_eq!(other.why(), "watch stream live, own region, home");
+        assert_eq!(other.why(), "heard from directly, own region, home");
         let vouched = Candidate { validity: Validity::Vouched(NodeId(0xab)), own_region: false, hidden: true, ..other };
         assert_eq!(vouched.why(), "reachable through 00000000000000ab, home, hidden by a stale notice");
     }

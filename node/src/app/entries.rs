@@ -319,7 +319,7 @@ impl Entries {
             Fault::Pending { problem: self.certificate.order_problem() }.to_string()
         };
         Some(Code::EntryPostponed.of_fleet(format!(
-            "clients keep using its previous entry ({interim}) instead of the new one ({}), because {fault}",
+            "clients keep using its former address ({interim}) instead of the new one ({}), because {fault}",
             self.current
         )))
     }

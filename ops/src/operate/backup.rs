@@ -42,7 +42,7 @@ const FIRST_LINE: &str = "# Start of the backup.";
 const LAST_LINE: &str = "# End of the backup.";
 const SEALED_ITEMS: &str = "the policy, link tokens, invitations, relay keys and self-signed certificates";
 const NEVER_INCLUDED: &str =
-    "the operator CA's key, the files that a configuration names, CA-issued certificates, usage and events";
+    "any key from `causeway operator-ca new`, the files that a configuration names, CA-issued certificates, usage and events";
 /// How long a backup waits for the node to catch up with the leader.
 const CONFIRM_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -59,7 +59,7 @@ fn fault_edit(old: &[&Entry], new: &[&Entry], at: usize, faults: &[Fault]) -> Op
         _ if is_renamed => "has failed",
         _ => return None,
     };
-    Some(format!("{name} {cause}: {} in", if is_moved { "moved it last" } else { "renamed it" }))
+    Some(format!("{name} {cause}: {} in", if is_moved { "moved it last" } else { "made its clients reconnect" }))
 }
 
 fn other_edit(old: &[&Entry], new: &[&Entry]) -> String {
@@ -80,8 +80,13 @@ mod tests {
     #[test]
     fn a_change_is_described_with_its_cause() {
         for (old, new, symptom, expected) in [
-            ("a b@901 | b a@902", "a~1 b@901 | b a@902", Some(Symptom::Silent), "a does not answer: renamed it in region 901"),
-            ("a | a@902", "a~2 | a@902~2", None, "a has failed: renamed it in regions 901, 902"),
+            (
+                "a b@901 | b a@902",
+                "a~1 b@901 | b a@902",
+                Some(Symptom::Silent),
+                "a does not answer: made its clients reconnect in region 901",
+            ),
+            ("a | a@902", "a~2 | a@902~2", None, "a has failed: made its clients reconnect in regions 901, 902"),
             ("a b@901", "b@901 a~1", Some(Symptom::Failing), "a fails its clients: moved it last in region 901"),
             ("b@901 a~1", "a~1 b@901", None, "moved a forward in region 901"),
             ("a c", "a b@901 | b a@902", None, "added b; removed c"),

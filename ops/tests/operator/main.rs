@@ -22,9 +22,9 @@ async fn tables_are_aligned_and_complete() {
     let cases: &[(&[&str], &str)] = &[
         (
             &["node", "ls"],
-            "NODE  ID                REGION   RAFT     REACHABLE  FENCED  EPOCH  CLAIMS  MESH            VERSION  VERDICT\n\
-             a-1   0000000000000a01  a (901)  leader   yes        no      3      0       127.0.0.1:7001  0.1.0    verified\n\
-             b-1   0000000000000b01  b (902)  learner  yes        no      3      1,234   127.0.0.1:7001  0.1.0    verified\n",
+            "NODE  ID                REGION   RAFT       REACHABLE  TIMED OUT  CLAIMS  MESH            VERSION  VERDICT\n\
+             a-1   0000000000000a01  a (901)  leader     yes        no         0       127.0.0.1:7001  0.1.0    verified\n\
+             b-1   0000000000000b01  b (902)  non-voter  yes        no         1,234   127.0.0.1:7001  0.1.0    verified\n",
         ),
         (&["node", "reload"], "a-1 reloaded admission.fail_open, log.filter\n"),
         (&["node", "reload", "a-1"], "a-1: the configuration has not changed\n"),

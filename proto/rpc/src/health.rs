@@ -53,7 +53,7 @@ pub fn caveat(unseen: &[UnseenNode]) -> Option<String> {
 pub fn absence(unseen: &[UnseenNode]) -> tonic::Status {
     match caveat(unseen) {
         Some(caveat) => tonic::Status::unavailable(format!("cannot tell from here whether the key is connected: {caveat}")),
-        None => tonic::Status::not_found("no node in the fleet claims this key"),
+        None => tonic::Status::not_found("this key is not connected to any node of the fleet"),
     }
 }
 

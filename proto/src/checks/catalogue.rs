@@ -257,7 +257,7 @@ catalogue! {
         "a node's name, address, port or pin has changed, and it also serves the previous one",
         "let clients get the new map; to stop sooner, delete the file that `causeway status` names";
     PreviousEntryLost, "previous_entry_lost", Warning,
-        "a node cannot serve its previous entry, which clients may still hold",
+        "a node cannot serve its former address, port or certificate, which clients may still hold",
         "let clients get the new map; a link that knows no other node needs a token from `causeway token link`";
     EntryPostponed, "entry_postponed", Warning,
         "a node's new entry has no ACME certificate or tested proxy yet, so the previous one stays in the map",

@@ -257,7 +257,7 @@ async fn a_previous_entry_counts_as_a_substitute_while_it_is_served() -> anyhow:
     let current = restart_on_new_port().await?;
     until_status("for up to 24 more hours").await?;
     fleet.report(ControlServer::Headscale, &current, Some(&current)).await?;
-    wait_for("the warning to end", DEADLINE, async || Ok(fleet.run("status", 0, "previous entry").await.err())).await?;
+    wait_for("the warning to end", DEADLINE, async || Ok(fleet.run("status", 0, "former address").await.err())).await?;
     fleet.report(ControlServer::Headscale, &current, Some(&previous)).await?;
     until_status("until clients have the new one").await?;
     let _client = fleet.client().await?;

@@ -96,9 +96,9 @@ async fn entries_outlast_two_changes_a_crash_and_a_revert_until_the_operator_end
     for entry in &entries {
         server.check(entry).await?;
     }
-    until_status(&node, "previous entry (a.test").await?;
-    let said = until_status(&node, "previous entry (b.test").await?;
-    ensure!(said.matches("also serves its previous entry").count() == 2, "{said}");
+    until_status(&node, "former address (a.test").await?;
+    let said = until_status(&node, "former address (b.test").await?;
+    ensure!(said.matches("also serves its former address").count() == 2, "{said}");
 
     fs::remove_file(said.split(' ').find(|word| word.ends_with("entries.json")).context("no file is named")?)?;
     let port = entries[2].derp_port().context("no port")?;
@@ -154,7 +154,7 @@ async fn an_undone_entry_ends_soon_unless_a_client_dials_it() -> anyhow::Result<
     server.start("").await?;
     let (_, undone) = server.start(&server.other_ports()?).await?;
     let (node, _) = server.start("").await?;
-    ensure!(!until_status(&node, "").await?.contains("previous entry"));
+    ensure!(!until_status(&node, "").await?.contains("former address"));
     server.check(&undone).await?;
     until_status(&node, "for up to 24 more hours").await.map(drop)
 }

@@ -120,7 +120,7 @@ async fn a_cut_link_fails_no_node_and_keeps_only_the_third_from_a_drain() -> any
     proxies.cut(ends[0], ends[1]).await;
     ensure!(!wait_verdicts(&cluster, &[Verdict::Verified; 3], &["link_down"; 2]).await?.healthy);
     let (_, text) = wait_causes(&cluster, &["link_down"]).await?;
-    ensure!(text.starts_with("Clients can connect to 3 of 3 relays. A mesh link is down."), "{text}");
+    ensure!(text.starts_with("Clients can connect to 3 of 3 relays. A connection between relays is down."), "{text}");
 
     let drain = cluster.causeway(&leader, &["node", "drain", &leader]).await?;
     ensure!(!drain.status.success() && String::from_utf8_lossy(&drain.stderr).contains("so they depend on"), "{drain:?}");

@@ -94,7 +94,7 @@ impl Status {
             [only] if nodes.len() > 2 => {
                 let better = choose_voters(alive.into_iter().filter(|node| node.admitted));
                 let remedy = match better.len() {
-                    0 | 1 => "add nodes until three may vote (`raft.voter_eligible`)".to_owned(),
+                    0 | 1 => "add servers until three can vote".to_owned(),
                     count => format!(
                         "{count} nodes will vote automatically once they have been up to date for `raft.settle_seconds` (a minute by \
                          default). If this warning stays, run `causeway cluster voters {}`",

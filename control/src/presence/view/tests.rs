@@ -132,7 +132,7 @@ fn a_claim_elsewhere_wins_as_soon_as_the_heartbeat_of_its_former_node_is_late() 
     let mut receiver = view.subscribe();
     view.mark_late(X, E1);
     assert_eq!(preferred(&view, 1), Some(Y));
-    assert_eq!(view.claims(&key(1))[1].why(), "watch stream live, its heartbeat late, own region, home");
+    assert_eq!(view.claims(&key(1))[1].why(), "heard from directly, its heartbeat late, own region, home");
     assert_eq!(events(&mut receiver), [], "its claims count on");
     assert!(view.hears(X) && view.live_nodes().borrow().contains(&X));
     watch(&view, X, WatchInput::Heartbeat { hears: vec![] }).unwrap();
@@ -202,7 +202,7 @@ fn the_next_claim_takes_over_without_a_message() {
     assert_eq!(preferred(&view, 1), Some(Z));
     let nodes: Vec<_> = view.claims(&key(1)).into_iter().map(|claim| (claim.node, claim.why())).collect();
     let lost = "not valid: watch stream lost, and no route through another node".to_owned();
-    assert_eq!(nodes, [(Z, "watch stream live".to_owned()), (X, lost)]);
+    assert_eq!(nodes, [(Z, "heard from directly".to_owned()), (X, lost)]);
 }
 
 #[test]

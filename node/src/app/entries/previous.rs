@@ -154,7 +154,7 @@ impl Previous {
                 step
             };
             return Some(Code::PreviousEntryLost.of_fleet(format!(
-                "its previous entry ({served}) cannot be served, because {obstacle}. Clients that hold it need the new \
+                "its former address ({served}) cannot be served, because {obstacle}. Clients that hold it need the new \
                  map.{step} To dismiss this, delete {file} on that server"
             )));
         }
@@ -164,7 +164,7 @@ impl Previous {
         let condition =
             if self.depends_on_forwarding(current) { ", provided that the proxy or NAT still forwards it" } else { "" };
         Some(Code::PreviousEntryServed.of_fleet(format!(
-            "it also serves its previous entry ({served}){stun} {end}{condition}.{step} To stop that now, delete {file} on that server"
+            "it also serves its former address ({served}){stun} {end}{condition}.{step} To stop that now, delete {file} on that server"
         )))
     }
 }

@@ -120,16 +120,15 @@ pub(super) fn known_levels(nodes: &[NodeView]) -> String {
 }
 
 pub(super) fn node_table(nodes: &[NodeView]) -> Table {
-    let header = ["NODE", "ID", "REGION", "RAFT", "REACHABLE", "FENCED", "EPOCH", "CLAIMS", "MESH", "VERSION", "VERDICT"];
+    let header = ["NODE", "ID", "REGION", "RAFT", "REACHABLE", "TIMED OUT", "CLAIMS", "MESH", "VERSION", "VERDICT"];
     Table::of(header, nodes, |node| {
         [
             node.name.clone(),
             node.node_id.clone(),
             format!("{} ({})", node.region, node.region_id),
-            node.raft_role.clone(),
+            node.raft_role.replace("learner", "non-voter"),
             yes_no(node.heard),
             yes_no(node.fenced),
-            node.epoch.to_string(),
             count(node.claims),
             node.mesh_addr.clone(),
             node.version.clone(),

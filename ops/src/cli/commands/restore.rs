@@ -98,8 +98,8 @@ fn next_steps(restored: &Restored, config: &Config, is_in_container: bool) -> St
     }
     if restored.entry == Entry::Changed {
         parts.push(
-            "Then restart Headscale, unless the link manages it. Without a link, publish `causeway derpmap` again. Invitations \
-             name the old address, so renew them with `causeway tunnel invite`."
+            "Then restart Headscale, unless the link manages it. Without a link, publish `causeway derpmap` again. If you \
+             use tunnels, send each user a new `causeway tunnel invite`, because the old ones have the old address."
                 .to_owned(),
         );
     }

@@ -99,7 +99,6 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
     output.one(&view, || view.text(installer))?;
     #[cfg(target_os = "linux")]
     if let Some(why) = settings.socket().and_then(crate::install::setup::container::failed_edit) {
-        let why = one_line(&why);
         crate::base::output::note(&format!(
             "warning: the container's edited command has failed, and its next start tries again: {why}"
         ));
@@ -177,9 +176,10 @@ impl View {
                 format!("Clients can connect to {working} of {all} relays; {unverified} could not be verified.")
             }
         };
-        for (subject, sentence) in
-            [(Subject::Admission, " A network's admission is failing."), (Subject::MeshLink, " A mesh link is down.")]
-        {
+        for (subject, sentence) in [
+            (Subject::Admission, " A network's admission is failing."),
+            (Subject::MeshLink, " A connection between relays is down."),
+        ] {
             if self.findings.iter().any(|cause| cause.is_failure_of(subject)) {
                 headline += sentence;
             }

@@ -164,7 +164,7 @@ async fn examine(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) ->
     if let (Some(entry), Some(relay)) = (&entry, operator.node_status().await?.node.and_then(|node| node.relay))
         && !is_entry_of(entry, &relay)
     {
-        return Ok(Err("the fleet's map still has the node's previous entry".to_owned()));
+        return Ok(Err("the fleet's map still has the node's former address".to_owned()));
     }
     let mut is_behind_nat = false;
     if let Some(entry) = entry

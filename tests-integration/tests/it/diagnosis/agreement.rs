@@ -83,7 +83,7 @@ async fn a_trace_starts_at_the_senders_connection_to_the_receivers_home() -> any
     wait_trace(&cluster, &NODES, [echo.key(), nas.key()], &["\ndelivered: c-1 -> b-1\n"]).await?;
 
     proxies.cut("a-1", "b-1").await;
-    cluster.wait_says("a-1", "status", None, "A mesh link is down").await?;
+    cluster.wait_says("a-1", "status", None, "A connection between relays is down").await?;
     wait_trace(&cluster, &NODES, ends, &connected).await?;
     proxies.restore().await;
     cluster.wait_healthy("a-1", DEADLINE).await?;
@@ -109,7 +109,10 @@ async fn a_node_that_serves_without_the_mesh_is_not_taken_for_dead() -> anyhow::
     cluster.start_node("b-1").await?;
     for node in ["a-1", "b-1"] {
         let status = cluster.wait_says(node, "status", None, "unknown unknown yes").await?;
-        ensure!(status.contains("blocked in both directions") && status.contains("A mesh link is down."), "{status}");
+        ensure!(
+            status.contains("blocked in both directions") && status.contains("A connection between relays is down."),
+            "{status}"
+        );
         ensure!(
             ["start it", "repair the voters", "evict", "gone permanently"].iter().all(|advice| !status.contains(advice)),
             "{status}"

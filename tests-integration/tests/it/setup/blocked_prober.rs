@@ -58,7 +58,7 @@ async fn a_node_that_its_region_cannot_dial_keeps_serving_in_the_view_of_both() 
         second.start(&format!("causeway join {} --region fra --dir node", word(&printed, "cwj1:")?), VERIFIED).await?;
     first.run(&BLOCK.replace("443", "7443"), 0, "").await?;
     for server in [&first, &second] {
-        server.until("causeway status", 1, "Clients can connect to 2 of 2 relays. A mesh link is down.").await?;
+        server.until("causeway status", 1, "Clients can connect to 2 of 2 relays. A connection between relays is down.").await?;
     }
     Ok(())
 }

@@ -126,7 +126,7 @@ async fn a_port_that_init_changes_stays_open_without_a_link() -> anyhow::Result<
     let init = |ports: Ports| format!("causeway init {} --open --yes", ports.options());
     let (_first, _) = server.start(&init(old), "foreground").await?;
     let (second, _) = server.start(&init(Ports { derp: spare_port()?, ..old }), "foreground").await?;
-    server.until("causeway status", 0, "also serves its previous entry").await?;
+    server.until("causeway status", 0, "also serves its former address").await?;
     std::net::TcpStream::connect((causeway_test_support::own_loopback(), old.derp))?;
     server.stop(second).await
 }

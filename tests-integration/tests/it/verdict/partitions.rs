@@ -21,7 +21,7 @@ async fn a_mesh_that_connects_in_one_direction_carries_both() -> anyhow::Result<
     let proxies = interpose(&cluster).await?;
     for (dialler, target) in [("a-1", "a-2"), ("a-2", "a-1")] {
         proxies.block(dialler, target).await;
-        for part in ["the connections that it has dialled", "2 of 2 relays. A mesh link is down"] {
+        for part in ["the connections that it has dialled", "2 of 2 relays. A connection between relays is down"] {
             cluster.wait_says(dialler, "status", Some(1), part).await?;
         }
         cluster.wait_says(target, "status", Some(1), &format!("`{dialler}`")).await?;

@@ -231,7 +231,7 @@ impl NetworkRules {
 
 fn refusal(source: &Cached<impl Source>) -> &'static str {
     if source.has_approvals() {
-        "new clients are refused, and known ones after `stale_seconds`"
+        "new clients are refused, and known ones work for an hour by default (`stale_seconds`)"
     } else {
         "new clients are refused, and so are known ones"
     }
