@@ -85,7 +85,8 @@ impl Links {
                     } else {
                         distances.0.clone()
                     };
-                    let refuses_only_strangers = closures.update(&links.admission.closed_networks(), &clients, now());
+                    let refuses_only_strangers = closures.update(&links.admission.closed_networks(), &clients, now())
+                        && !links.admission.network_names().is_empty();
                     links.status.update_relay_facts(|facts| {
                         (facts.rtts_ms, facts.refuses_only_strangers) = (rtts_ms, refuses_only_strangers)
                     });

@@ -59,7 +59,10 @@ pub(super) async fn choose(link: &mut Link, args: &LinkArgs) -> Result<Option<St
         return Err(Failure::Usage(format!("{FLAG} needs Headscale 0.30 or later: upgrade it, or use --manage")));
     }
     if headscale.url().as_deref() == Some(url.trim_end_matches('/')) {
-        check_mode(&headscale)?;
+        // A variable may override the file, so with a URL, let the server answer.
+        if !matches!(args.policy, Some(Some(_))) {
+            check_mode(&headscale)?;
+        }
         link.publisher.set(CONFIG_VARIABLE, std::path::absolute(&headscale.file).context("--headscale-config")?.display());
     }
     Ok(Some(url))

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use self::publishing::Publishing;
 use super::{LinkArgs, PublicRelays, policy};
 use crate::base::failure::Failure;
-use crate::base::files::make_private_dir;
+use crate::base::files::{make_private_dir, remove_file};
 use crate::base::output::note;
 use crate::base::signals;
 use crate::publish::headscale::cli::Cli;
@@ -99,23 +99,17 @@ async fn prepare<'a>(
         let mut config = Config::load(&std::path::absolute(file)?).context("--headscale-config")?.with_own_variables();
         config.running.add_release(&Cli { program, config: None }.version().await);
         let mut settings = settings(args, &config)?;
+        let managed = child(supervision::variables(&config, &mut settings)?);
         if args.policy.is_some() {
-            // Only `--public-relays drop` overrides a setting. Headscale then needs a placeholder to start without its policy.
-            make_dirs(&settings)?;
-            if settings.drops_public_relays {
-                supervision::write_placeholder(&settings.copy())?;
-                headscale = child(supervision::variables(&config, &mut settings)?);
+            let prepared = prepare_policy(args, &config, &settings);
+            // After a failure, this keeps the map of an earlier manager.
+            if settings.copy().exists() {
+                headscale = managed;
             }
-            ensure!(
-                args.public_relays != Some(PublicRelays::Fallback),
-                "a policy cannot hold a fallback: pass --public-relays keep or drop"
-            );
-            ensure!(config.running.is_since_0_30, "--policy needs Headscale 0.30 or later");
-            policy::check_mode(&config).map_err(|failure| anyhow!("{failure}"))?;
+            prepared?;
             let publishing = Publishing::new(args, program, &config, settings, &[])?;
             return Ok(Some(Link { config, manager: None, publishing }));
         }
-        let managed = child(supervision::variables(&config, &mut settings)?);
         settings.child = Some(Arc::clone(&managed));
         let manager = open(&settings, &config).await;
         // Give Headscale the last stored map even if the link cannot start, as on a full disk.
@@ -149,6 +143,20 @@ fn settings(args: &LinkArgs, config: &Config) -> anyhow::Result<Settings> {
 /// clients whenever the container is replaced.
 fn default_dir(config: &Config) -> Option<PathBuf> {
     Some(atomic_file::parent(&config.file).join(config.text("noise.private_key_path")?).with_file_name("causeway"))
+}
+
+/// Checks that Headscale can take the map through its policy. If it has no other map, gives it a placeholder to start with.
+fn prepare_policy(args: &LinkArgs, config: &Config, settings: &Settings) -> anyhow::Result<()> {
+    let has_fallback = args.public_relays == Some(PublicRelays::Fallback);
+    ensure!(!has_fallback, "a policy cannot hold a fallback: pass --public-relays keep or drop");
+    ensure!(config.running.is_since_0_30, "--policy needs Headscale 0.30 or later");
+    policy::check_mode(config).map_err(|failure| anyhow!("{failure}"))?;
+    make_dirs(settings)?;
+    if settings.drops_public_relays || !config.has_map() {
+        supervision::write_placeholder(&settings.copy())
+    } else {
+        remove_file(&settings.copy())
+    }
 }
 
 fn make_dirs(settings: &Settings) -> anyhow::Result<()> {

@@ -23,5 +23,6 @@ pub(super) fn entries(region: &Region, members: &Map, facts: &Facts<'_>) -> Vec<
 /// too little, so the entries wait until a relay is added or removed.
 fn would_restart_twice(members: &Map, facts: &Facts<'_>) -> bool {
     let names = super::members::own_names(members);
-    facts.public.is_some() && names.len() > 1 && names == super::members::own_names(facts.published)
+    let gains_substitutes = members.regions.len() > 1 && !facts.published.has_failover();
+    facts.public.is_some() && !gains_substitutes && names.len() > 1 && names == super::members::own_names(facts.published)
 }
