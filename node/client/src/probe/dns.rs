@@ -6,6 +6,15 @@ use causeway_dial::dns::Resolver;
 
 use crate::dial::is_private;
 
+/// Public DNS has no hosts in these top-level domains.
+const PRIVATE_DOMAINS: [&str; 9] = ["arpa", "corp", "example", "home", "internal", "lan", "local", "localdomain", "test"];
+
+/// Whether clients on the internet may resolve `name`, and so get another answer than a private address.
+#[must_use]
+pub fn is_public_name(name: &str) -> bool {
+    name.rsplit_once('.').is_some_and(|(_, domain)| !PRIVATE_DOMAINS.contains(&domain))
+}
+
 /// The addresses of `name` that are fit for a DERP map, in ascending order. /etc/hosts counts only if DNS has no answer.
 pub async fn publishable_addresses(name: &str) -> Vec<IpAddr> {
     let mut addresses = records(name).await;

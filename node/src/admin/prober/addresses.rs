@@ -71,14 +71,12 @@ fn fixed_addresses(entry: &Node) -> impl Iterator<Item = IpAddr> {
     [&entry.ipv4, &entry.ipv6].into_iter().filter_map(|address| address.parse().ok())
 }
 
-/// The step that gives `key` of `section` this `value`, in the form that this installation uses.
+/// The step that gives `key` of `section` this `value`.
 fn setting(section: &str, key: &str, value: &str) -> String {
-    if is_in_container() {
-        format!("add `--set {section}.{key}={value}` to its container's `command`, and recreate that")
-    } else {
-        let quote = if value == "false" { "" } else { "\"" };
-        format!("set `{key} = {quote}{value}{quote}` under `[{section}]` in its causewayd.toml, and restart it")
-    }
+    let quote = if value == "false" { "" } else { "\"" };
+    let compose = format!(" (with Compose, add `--set {section}.{key}={value}` to its `command`)");
+    let compose = if is_in_container() { &compose } else { "" };
+    format!("set `{key} = {quote}{value}{quote}` under `[{section}]` in its causewayd.toml{compose}, and restart it")
 }
 
 fn publish(address: IpAddr) -> String {
@@ -114,9 +112,9 @@ fn missing(entry: &Node, reached: &[IpAddr]) -> Option<Finding> {
     if entry.ipv4.parse::<IpAddr>().is_ok() {
         return None;
     }
-    // Clients elsewhere may get another answer than a private address.
+    let is_split = |address: IpAddr| is_private(address) && dns::is_public_name(&entry.host_name);
     let is_missing =
-        |address: &&IpAddr| !is_private(**address) && if address.is_ipv4() { &entry.ipv4 } else { &entry.ipv6 }.is_empty();
+        |address: &&IpAddr| !is_split(**address) && if address.is_ipv4() { &entry.ipv4 } else { &entry.ipv6 }.is_empty();
     Some(Code::AddressesMissing.of_fleet(format!(
         "clients must resolve {}, so one whose DNS runs through the tailnet cannot reconnect: {}. With dynamic DNS or a CDN, instead {}",
         entry.host_name,
@@ -142,7 +140,8 @@ mod tests {
             ("192.0.2.1", "", "192.0.2.2", Some(Code::AddressOutdated)),
             ("192.0.2.1", "2001:db8::1", "192.0.2.1 2001:db8::2", Some(Code::AddressOutdated)),
         ] {
-            let entry = Node { ipv4: ipv4.to_owned(), ipv6: ipv6.to_owned(), ..Node::default() };
+            let entry =
+                Node { host_name: "a.example.com".to_owned(), ipv4: ipv4.to_owned(), ipv6: ipv6.to_owned(), ..Node::default() };
             let addresses: Vec<IpAddr> = in_dns.split(' ').flat_map(str::parse).collect();
             assert_eq!(
                 compare(&entry, &addresses, &addresses).map(|found| found.code),

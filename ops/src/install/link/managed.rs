@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::account::Account;
 use super::choices::Link;
 use super::publisher::{Publisher, Route, exec, outcome};
-use super::{LinkArgs, PublicRelays, public_relays, service, summary, units};
+use super::{LinkArgs, PublicRelays, public_relays, summary, units};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
 use crate::base::signals::interrupted;
@@ -196,7 +196,7 @@ async fn run_in_foreground(link: &Link, manager: Manager, stop: &CancellationTok
     tokio::join!(publish, manager.run(stop)).0
 }
 
-pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) async fn unmanage(link: &mut Link, args: &LinkArgs) -> Result<(), Failure> {
     let settings = link.managed.take().ok_or_else(|| Failure::Usage("this link does not manage Headscale".to_owned()))?;
     let restores_public_relays = match args.public_relays {
         None | Some(PublicRelays::Keep) => true,
@@ -207,14 +207,11 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
     };
     let former = link.publisher.clone();
     link.publisher.forget_manager();
-    release(&mut link, args, former, &settings, restores_public_relays).await?;
-    if args.dry_run {
-        return Ok(());
-    }
-    if link.headscale().reads(&link.files.map) == Some(false) {
+    release(link, args, former, &settings, restores_public_relays).await?;
+    if !args.dry_run && link.headscale().reads(&link.files.map) == Some(false) {
         note("warning: clients no longer get the fleet's regions, and use Headscale's other relays");
     }
-    service::resume_unmanaged(&link, output).await
+    Ok(())
 }
 
 /// Undoes the edit of Headscale's configuration, removes the manager, and stores the link's new settings. `former` is the publisher

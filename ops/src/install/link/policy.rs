@@ -25,13 +25,9 @@ else in the policy. But if you push the policy from Git or Terraform, each push 
 
 Add the regions to the policy?";
 
-pub(super) fn is_in_database(headscale: &Config) -> bool {
-    headscale.text("policy.mode") == Some("database")
-}
-
 /// Fails if the local Headscale cannot take the map through its policy.
 pub(super) fn check_mode(headscale: &Config) -> Result<(), Failure> {
-    if is_in_database(headscale) { Ok(()) } else { Err(Failure::Usage(POLICY_IN_FILE.to_owned())) }
+    if headscale.has_policy_in_database() { Ok(()) } else { Err(Failure::Usage(POLICY_IN_FILE.to_owned())) }
 }
 
 /// The URL of the Headscale whose policy the operator wants to switch to, if any. Only a new link asks.
@@ -49,7 +45,9 @@ pub(super) async fn choose(link: &mut Link, args: &LinkArgs) -> Result<Option<St
                 "{FLAG}: Headscale's configuration is not on this machine: add its URL, and set {KEY_VARIABLE}"
             ))
         })?,
-        (None, _) if headscale.running.is_since_0_30 && is_in_database(&headscale) && prompt::confirm(QUESTION).await? => {
+        (None, _)
+            if headscale.running.is_since_0_30 && headscale.has_policy_in_database() && prompt::confirm(QUESTION).await? =>
+        {
             headscale.url().unwrap_or_default()
         }
         (None, _) => return Ok(None),

@@ -35,8 +35,10 @@ pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
     }
     let mut link = Link::choose(args).await?;
     if args.unmanage {
-        let Route::Policy(url) = link.publisher.route.clone() else { return managed::unmanage(link, args, output).await };
-        policy::leave(&mut link, args, &url).await?;
+        match link.publisher.route.clone() {
+            Route::Policy(url) => policy::leave(&mut link, args, &url).await?,
+            _ => managed::unmanage(&mut link, args).await?,
+        }
         return if args.dry_run { Ok(()) } else { resume_unmanaged(&link, output).await };
     }
     if let Some(url) = policy::choose(&mut link, args).await? {
@@ -64,7 +66,7 @@ pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
 }
 
 /// Starts the link's service after `--unmanage`, and prints the summary.
-pub(super) async fn resume_unmanaged(link: &Link, output: &mut Output<'_>) -> Result<(), Failure> {
+async fn resume_unmanaged(link: &Link, output: &mut Output<'_>) -> Result<(), Failure> {
     link.dirs.create(false)?;
     let keeper = if let Some(units) = &link.units {
         units::start(&units.link).await?;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io;
 
 use super::choices::Link;
-use super::policy::is_in_database;
 use super::publisher::Route;
 use crate::base::output::{Output, one_line};
 use crate::observe::advice::ORDER_UNKNOWN;
@@ -50,7 +49,7 @@ pub(super) async fn print(link: &Link, keeper: &str, manager: Option<&ManagerSta
         let forbids_fault_restarts = link.publisher.get(NO_FAULT_RESTARTS_VARIABLE).is_some();
         lines.push("Headscale is restarted when the map changes; `causeway link --unmanage` undoes that.".to_owned());
         lines.push(if forbids_fault_restarts { NO_FAULT_RESTARTS } else { RESTART_COST }.to_owned());
-        lines.extend((headscale.running.is_since_0_30 && is_in_database(&headscale)).then(|| POLICY_OFFERED.to_owned()));
+        lines.extend((headscale.running.is_since_0_30 && headscale.has_policy_in_database()).then(|| POLICY_OFFERED.to_owned()));
         lines.push(served(status));
         lines.extend((stun_regions(link, status) == 1).then(|| ONE_REGION.to_owned()));
         lines.extend(link.publisher.get(PUBLIC_MAP_VARIABLE).map(|_| fallback(link)));
@@ -61,7 +60,7 @@ pub(super) async fn print(link: &Link, keeper: &str, manager: Option<&ManagerSta
         status.order_problem.as_ref().map(|problem| format!("There is no failover between regions, because {problem}."))
     } else {
         lines.push(headscale.next_step(&link.files.map));
-        Some(match (headscale.running.is_since_0_30, is_in_database(&headscale)) {
+        Some(match (headscale.running.is_since_0_30, headscale.has_policy_in_database()) {
             (true, true) => POLICY_OFFERED.to_owned(),
             (true, false) => POLICY_IN_FILE.to_owned(),
             (false, _) => UNMANAGED.to_owned(),

@@ -13,8 +13,6 @@ use crate::install::config::{Config, key};
 
 /// How many addresses of each family are tried.
 const CANDIDATES_MAX: usize = 4;
-/// Public DNS has no hosts in these top-level domains.
-const PRIVATE_DOMAINS: [&str; 9] = ["arpa", "corp", "example", "home", "internal", "lan", "local", "localdomain", "test"];
 /// Addresses for testing whether this machine has a default route. They are reserved for documentation, so no other route covers
 /// them.
 const ELSEWHERE: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), ELSEWHERE_IPV6];
@@ -97,7 +95,7 @@ pub(super) async fn publish(
 
 /// Whether clients on the internet may get another answer for `name` than this machine does.
 async fn may_have_split_dns(name: &str) -> bool {
-    if name.rsplit_once('.').is_none_or(|(_, domain)| PRIVATE_DOMAINS.contains(&domain)) {
+    if !dns::is_public_name(name) {
         return false;
     }
     for address in ELSEWHERE {

@@ -159,6 +159,10 @@ impl Config {
         Some(format!("http://{}", self.address()?))
     }
 
+    pub(crate) fn has_policy_in_database(&self) -> bool {
+        self.text("policy.mode") == Some("database")
+    }
+
     /// Whether its main listener has TLS, and not only a proxy in front of it.
     pub(crate) fn has_tls(&self) -> bool {
         ["tls.cert_path", "tls.acme.hostname"].iter().any(|key| self.text(key).is_some())

@@ -94,7 +94,7 @@ fn an_installation_without_addresses_only_gets_a_warning() -> anyhow::Result<()>
         let init = format!("beside causeway init fra.test --open {OPTIONS}");
         server.stop(server.start(&init, "foreground").await?.0).await?;
         server.run("sed -i /^ipv4/d node/causewayd.toml; cp node/causewayd.toml before", 0, "").await?;
-        let advice = "Add `ipv4 = \"10.90.1.2\"` under `[advertise]`";
+        let advice = "set `ipv4 = \"10.90.1.2\"` under `[advertise]`";
         let (_node, _) = server.start(&init, advice).await?;
         server.until("cmp before node/causewayd.toml; causeway status", 0, advice).await.map(drop)
     })
