@@ -179,6 +179,25 @@ fn a_failed_installation_leaves_everything_as_it_was() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_headscale_that_hangs_after_closing_its_listener_is_killed() -> anyhow::Result<()> {
+    with_server(async |server, hs| {
+        let _manager = server.manage("drop").await?;
+        server.has_no_problem().await?;
+        // The process no longer reacts, and its port refuses connections.
+        let refuse = "nft 'table ip t { chain c { type filter hook input priority 0; tcp dport 8080 reject with tcp reset; }; }'";
+        let script = fs::read_to_string(hs.dir.path().join("restart"))?;
+        write_program(
+            &hs.dir.path().join("restart"),
+            &script.replacen('\n', &format!("\nkill -STOP $(cat pid); {refuse}\n"), 1),
+        )?;
+        hs.run("echo 'nft delete table ip t' >hook", 0, "").await?;
+        server.publish(901, "z")?;
+        server.serves("901", "z").await?;
+        hs.run("cat log", 0, "killed Headscale").await.map(drop)
+    })
+}
+
+#[test]
 fn the_order_is_learned_kept_and_given_up() -> anyhow::Result<()> {
     with_server(async |server, hs| {
         let manager = server.manage("drop").await?;

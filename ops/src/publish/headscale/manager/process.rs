@@ -5,7 +5,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -105,6 +105,12 @@ impl Process {
     /// The process's user ID. `None` in a container.
     pub(super) fn uid(&self) -> Option<u32> {
         self.account.as_ref().map(|account| account.uid)
+    }
+
+    /// A descriptor that refers to this process even if its ID is reused.
+    pub(super) fn pidfd(&self) -> Option<OwnedFd> {
+        let pid = rustix::process::Pid::from_raw(self.dir.file_name()?.to_str()?.parse().ok()?)?;
+        rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()).ok()
     }
 
     /// An entry of its directory in `/proc`, such as `exe`.

@@ -1,11 +1,15 @@
 //! Observes and restarts Headscale's process.
 
+use std::convert::Infallible;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use futures::future::OptionFuture;
 use reqwest::{Client, Url};
+use rustix::process::{Signal, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 use tokio::process::Command;
@@ -15,6 +19,7 @@ use super::configtest;
 use super::log::{LogFile, journal_error};
 use super::process::{Kind, Process};
 use super::settings::Settings;
+use crate::base::output::note;
 use crate::base::web;
 use crate::publish::headscale::debug_page::{DebugPage, version_page};
 use crate::publish::headscale::embedded;
@@ -181,6 +186,17 @@ impl Server {
     pub(super) async fn restart(&mut self, config: &Config) -> anyhow::Result<Run> {
         ensure!(self.unit_state().await.as_deref() != Some("dead"), "headscale.service was stopped: start it");
         let old = self.run(config).await;
+        // A container's engine has a time limit of its own.
+        let process =
+            self.process().ok().filter(|process| process.uid().is_some() && old.is_some_and(|run| self.has_inspected(run)));
+        let process = process.and_then(Process::pidfd);
+        tokio::select! {
+            restarted = self.replace(config, old) => restarted,
+            Some(never) = OptionFuture::from(process.map(|process| kill_if_stuck(process, config))) => match never {},
+        }
+    }
+
+    async fn replace(&mut self, config: &Config, old: Option<Run>) -> anyhow::Result<Run> {
         if let Some(child) = self.settings.child.clone() {
             let _starting = child.starting.lock().await;
             child.restart().await?;
@@ -320,6 +336,22 @@ impl Server {
         };
         Ok(self.listener.insert(listener))
     }
+}
+
+/// Kills a Headscale that has closed its listener, but does not exit. After a connected machine was deleted, release 0.29 waits for
+/// that machine forever, and systemd would leave it down for 90 s.
+async fn kill_if_stuck(process: OwnedFd, config: &Config) -> Infallible {
+    // Headscale gives its clients 3 s, and since 0.30 25 s.
+    let (mut closed_seconds, limit) = (0, if config.running.is_since_0_30 { 30 } else { 6 });
+    while let Some(address) = config.address().filter(|_| closed_seconds < limit) {
+        sleep(Duration::from_secs(1)).await;
+        let is_closed = matches!(timeout(REQUEST_TIMEOUT, causeway_dial::connect(&address)).await, Ok(Err(_)));
+        closed_seconds = if is_closed { closed_seconds + 1 } else { 0 };
+    }
+    if closed_seconds == limit && pidfd_send_signal(&process, Signal::KILL).is_ok() {
+        note(&format!("killed Headscale, which had not exited {limit} s after closing its listener"));
+    }
+    std::future::pending().await
 }
 
 fn socket(config: &Config) -> &Path {
