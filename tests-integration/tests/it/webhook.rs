@@ -10,6 +10,8 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
+use crate::verify_service::VerifyService;
+
 const SECRET: &str = "T0-B0-secret";
 
 /// Serves a webhook, which accepts only the path [`SECRET`]. Returns its URL without a path, and the messages.
@@ -55,6 +57,24 @@ async fn a_failed_delivery_shows_in_the_status_until_one_succeeds() -> anyhow::R
     cluster.wait_says("a-1", "cluster webhook --remove", Some(0), "no webhook").await?;
     cluster.wait_says("a-1", "cluster webhook --test", Some(3), "no webhook").await?;
     cluster.finish(&["a-1"], &Expected::default().line("webhook")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_admission_failure_that_spreads_is_reported_again_with_every_node() -> anyhow::Result<()> {
+    let (cluster, (url, mut messages)) = (Cluster::start(2, 1, &[]).await?, serve().await?);
+    let sources = [VerifyService::start(Vec::new()).await?, VerifyService::start(Vec::new()).await?];
+    for (node, source) in ["a-1", "b-1"].into_iter().zip(&sources) {
+        cluster.reconfigure(node, &["admission.open=false", "admission.sources=['verify_url']"])?;
+        crate::prober::restart_with(&cluster, node, &format!("admission.verify_url={}", source.url)).await?;
+    }
+    set(&cluster, &format!("{url}/{SECRET}"), 0, "").await?;
+    next(&mut messages).await?;
+    for (source, nodes) in sources.iter().zip(["node `a-1`: ", "nodes `a-1`, `b-1`: "]) {
+        source.fail();
+        let message = next(&mut messages).await?;
+        ensure!(message["began"][0]["message"].as_str().is_some_and(|text| text.starts_with(nodes)), "{message}");
+    }
+    cluster.finish(&["a-1", "b-1"], &Expected::default().line("admission")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

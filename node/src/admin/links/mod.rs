@@ -130,6 +130,11 @@ impl Links {
         self.all().into_iter().filter(|link| link.network.id == network).collect()
     }
 
+    /// The names of the networks that admit clients.
+    pub(crate) fn admitting_networks(&self) -> Vec<String> {
+        self.admission.network_names()
+    }
+
     /// The links of all networks that admit clients, by network.
     pub(crate) fn all(&self) -> Vec<Link> {
         let admitting = self.admission.network_names();

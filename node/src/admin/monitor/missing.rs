@@ -80,8 +80,15 @@ impl Monitor {
     /// Names the missing machines, if there are any.
     pub(super) fn missing_note(&self) -> Option<Note> {
         let mut machines = self.missing.0.lock().clone();
+        let (mut networks, admitting) = (self.registry.networks().all(), self.links.admitting_networks());
+        networks.retain(|network| admitting.contains(&network.name()));
+        let is_deleted =
+            |key: &NodePublic| !networks.is_empty() && networks.iter().all(|network| network.was_reported(key) == Some(false));
         machines.retain(|key, lost_us| {
-            is_within(REMEMBERED, *lost_us) && !is_within(GRACE, *lost_us) && !self.view.has_valid_claim(&(*key).into())
+            !is_deleted(key)
+                && is_within(REMEMBERED, *lost_us)
+                && !is_within(GRACE, *lost_us)
+                && !self.view.has_valid_claim(&(*key).into())
         });
         let name = |key: &NodePublic| match self.registry.networks().machine(key, None) {
             Some(machine) if !machine.name.is_empty() => (false, machine.name.into()),

@@ -126,7 +126,7 @@ pub(crate) async fn run(command: PresenceCommand, settings: &Settings, output: &
     }
 }
 
-fn warn_of(unseen: &[v1::UnseenNode]) {
+pub(super) fn warn_of(unseen: &[v1::UnseenNode]) {
     if let Some(caveat) = caveat(unseen) {
         note(&format!("warning: the answer may be incomplete, because {caveat}"));
     }

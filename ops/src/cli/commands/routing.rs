@@ -40,7 +40,9 @@ pub(crate) async fn trace(src: ClientArg, dst: ClientArg, settings: &Settings, o
     } else {
         "this covers only the fleet: the two machines may still talk directly, or through other relays"
     };
+    let counts = if trace.delivered { None } else { operator.count_presence(v1::CountPresenceRequest::default()).await.ok() };
     output.one(&NamedTrace { trace, start, src_machine, dst_machine }, || text)?;
+    super::presence::warn_of(&counts.map(|counts| counts.into_inner().unseen).unwrap_or_default());
     note(limit);
     Ok(())
 }

@@ -35,19 +35,24 @@ impl Evidence<'_> {
                  That can take a minute to show here.",
             ));
         }
-        answers.extend(self.refused());
-        if answers.is_empty() && *self.login == Login::Unlisted {
+        let refusals = self.refused();
+        // For a machine that used to connect, this explains the refusals too.
+        if *self.login == Login::Unlisted && (refusals.is_empty() || self.last_seen.is_some()) {
             answers.push(Answer::new(
                 Cause::Unlisted,
                 "Headscale does not list this key: the machine was deleted there, or has logged in again with another key.",
                 "Look it up with `headscale nodes list`. A new machine can take 30 s to show here.",
             ));
         }
+        answers.extend(refusals);
         if !self.is_connected {
             if answers.is_empty() {
                 answers.push(self.absent());
             }
-            answers.extend(self.links().find_map(outdated_map));
+            // No map lists a working relay while none works.
+            let has_relay = self.health.findings.iter().any(|finding| finding.code() == Some(Code::MapWithoutRelay));
+            let is_refused = !self.refusals.is_empty();
+            answers.extend(self.links().filter(|link| has_relay || !is_refused || !link.no_working_entry).find_map(outdated_map));
         }
         answers
     }

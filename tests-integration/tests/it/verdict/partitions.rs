@@ -59,6 +59,8 @@ async fn a_node_that_is_cut_off_says_what_it_cannot_see() -> anyhow::Result<()> 
     for listing in ["presence ls", "presence count"] {
         cluster.wait_says("a-1", listing, Some(0), "cannot see the clients of").await?;
     }
+    let trace = format!("trace {0} {0}", client.key().to_text());
+    cluster.wait_says("a-1", &trace, Some(0), "cannot see the clients of").await?;
     let is_unknown = |node: &NodeSummary| node.verdict() == Verdict::Unknown;
     for other in ["b-1", "c-1"] {
         cluster.wait_member("a-1", other, is_unknown).await?;

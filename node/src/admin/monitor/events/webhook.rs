@@ -7,7 +7,7 @@ mod message;
 mod queue;
 mod url;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -144,7 +144,7 @@ impl Webhook {
 
 /// What the webhook has yet to learn.
 fn changes(snapshot: &Snapshot, reported: &Events) -> Events {
-    let mut failures = BTreeMap::new();
+    let mut groups = BTreeMap::<String, Vec<&Finding>>::new();
     for finding in
         snapshot.findings.iter().filter(|found| found.severity == Severity::Failure || found.code == Code::MapWithoutRelay)
     {
@@ -158,14 +158,28 @@ fn changes(snapshot: &Snapshot, reported: &Events) -> Events {
             code if finding.code.subject() == Subject::Admission => format!("webhook/{code}/"),
             code => format!("webhook/{code}/{node}"),
         };
-        failures.entry(subject.clone()).or_insert_with(|| shortened(Event { subject, ..raised(finding, node) }));
+        groups.entry(subject).or_default().push(finding);
     }
+    let mut failures: Events =
+        groups.into_iter().map(|(subject, group)| (subject.clone(), begin_of(subject, &group, snapshot))).collect();
     let open = || reported.values().filter(|event| !event.state.is_empty());
     let ended = open().filter(|begin| !failures.contains_key(&begin.subject)).filter_map(|begin| end_of(begin, snapshot));
     let ended = Vec::from_iter(ended.map(|event| (event.subject.clone(), event)));
-    failures.retain(|subject, _| open().all(|begin| begin.subject != *subject));
+    let extent = |event: &Event| event.state.parse::<usize>().unwrap_or(1);
+    failures.retain(|subject, failure| open().all(|begin| begin.subject != *subject || extent(begin) < extent(failure)));
     failures.extend(ended);
     failures
+}
+
+/// The event for the findings about one subject. Its `state` counts their nodes, so that a failure is reported again if it spreads.
+fn begin_of(subject: String, findings: &[&Finding], snapshot: &Snapshot) -> Event {
+    let nodes = Vec::from_iter(BTreeSet::from_iter(findings.iter().map(|finding| snapshot.name_of(finding.node))));
+    let mut event = Event { subject, state: nodes.len().to_string(), ..raised(findings[0], snapshot.name_of(findings[0].node)) };
+    if nodes.len() > 1 {
+        let own_name = format!("node `{}`: ", std::mem::take(&mut event.node));
+        event.message = format!("nodes `{}`: {}", nodes.join("`, `"), event.message.trim_start_matches(&own_name));
+    }
+    shortened(event)
 }
 
 /// The end of a failure that this node does not see, unless it could not see it anyway.
