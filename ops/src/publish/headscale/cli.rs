@@ -28,7 +28,8 @@ impl Cli<'_> {
         for command in [&client[..], &["apikeys", "create", "--expiration", "3650d"]] {
             let created = self.run(command).await?;
             let printed = String::from_utf8_lossy(&created.stderr);
-            if created.status.success() || !is_unknown_command(&printed) {
+            // Before 0.30, `api` is an alias of `apikeys`, which rejects the flag instead of the subcommand.
+            if created.status.success() || !is_unknown_command(&printed) && !printed.contains("unknown flag: --description") {
                 ensure!(created.status.success(), "headscale {}: {}", command.join(" "), printed.trim());
                 let printed = String::from_utf8_lossy(&created.stdout);
                 return Ok(printed.split_whitespace().last().context("headscale printed no key")?.to_owned());
