@@ -22,7 +22,7 @@ pub(super) struct Derp {
     pub(super) paths: Vec<String>,
     auto_update: Option<bool>,
     /// `urls` is written even if it is empty, because a release of Headscale may have a default for it.
-    states_urls: bool,
+    pub(super) states_urls: bool,
 }
 
 impl Derp {

@@ -64,7 +64,10 @@ impl Edit {
         let (old_text, old) = read(&settings.config)?;
         let (old, server) = inspect(settings, old).await;
         let mut derp = Derp::unmanaged(&old, settings);
-        derp.urls.retain(|url| restores_public_relays || !settings.undo.urls.contains(url));
+        if !restores_public_relays {
+            derp.urls.retain(|url| !settings.undo.urls.contains(url));
+            derp.states_urls = settings.drops_public_relays;
+        }
         if derp.urls.is_empty() && derp.paths.is_empty() && old.flag("derp.server.enabled") != Some(true) {
             // Headscale does not start without a relay.
             let file = &settings.link_file;
