@@ -3,13 +3,13 @@
 use anyhow::{Context, anyhow};
 
 use super::choices::Link;
-use super::publisher::{Route, exec};
+use super::publisher::{Publisher, Route, exec};
 use super::{LinkArgs, managed, units};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::prompt;
 use crate::client::connection::DEFAULT_TIMEOUT;
-use crate::publish::api::{Api, KEY_VARIABLE, POLICY_IN_FILE};
+use crate::publish::api::{Api, KEY_VARIABLE, POLICY_IN_FILE, client_id_in};
 use crate::publish::destination::remove_regions;
 use crate::publish::headscale::debug_page::version_page;
 use crate::publish::headscale::local::Config;
@@ -69,7 +69,8 @@ pub(super) async fn choose(link: &mut Link, args: &LinkArgs) -> Result<Option<St
 /// Makes sure that the link has a credential for the policy at `url`.
 pub(super) async fn log_in(link: &mut Link, args: &LinkArgs, url: &str) -> Result<(), Failure> {
     if args.dry_run {
-        return Ok(());
+        let problem = format!("--dry-run creates no credential, unlike a real run: to preview the policy, set {KEY_VARIABLE}");
+        return link.publisher.get(KEY_VARIABLE).map(drop).ok_or(Failure::Usage(problem));
     }
     match link.provide_key(FLAG, url, async |api| api.log_in().await?.policy().await.map(drop)).await {
         // The error for a missing credential says how to get one.
@@ -77,6 +78,8 @@ pub(super) async fn log_in(link: &mut Link, args: &LinkArgs, url: &str) -> Resul
             note(&format!("failed to create a credential: {failure}"));
             api(link, url).map(drop)
         }
+        // An existing link waits for Headscale.
+        Err(Failure::Unreachable(_)) if Publisher::read(&link.files).route == link.publisher.route => Ok(()),
         outcome => outcome,
     }
 }
@@ -137,7 +140,14 @@ pub(super) async fn leave(link: &mut Link, args: &LinkArgs, url: &str) -> Result
         remove_regions(api).await?;
         Ok(link.publisher.write(&link.files.variables)?)
     };
-    units::stop_for(link.units.as_ref(), change).await
+    units::stop_for(link.units.as_ref(), change).await?;
+    if let Some(id) = link.publisher.get(KEY_VARIABLE).and_then(client_id_in) {
+        note(&format!(
+            "the link still reads the names with an OAuth client that can write the policy. To replace it, run `headscale api \
+             oauth-clients delete {id}`, and then `causeway link`"
+        ));
+    }
+    Ok(())
 }
 
 fn api(link: &Link, url: &str) -> Result<Api, Failure> {

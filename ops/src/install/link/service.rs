@@ -26,6 +26,9 @@ pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
     if let Some((program, arguments)) = args.command.split_first() {
         return Box::pin(supervisor::run(args, program, arguments)).await;
     }
+    if args.policy.iter().flatten().any(|url| !url.contains("://")) {
+        return Err(Failure::Usage("--policy: expected Headscale's https URL; a token goes before this option".to_owned()));
+    }
     if args.policy.is_some() && args.public_relays.is_some() {
         return Err(Failure::Usage(
             "--policy changes only the fleet's regions: omit --public-relays. To use only your relays, then add \

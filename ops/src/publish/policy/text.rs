@@ -30,8 +30,11 @@ pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<S
         return Err(format!("the fleet has region {}, but custom regions must have ids from 900 to 999", id.0));
     }
     let root = CstRootNode::parse(policy, &ParseOptions::default()).map_err(|error| format!("invalid HuJSON: {error}"))?;
-    let regions = object_in(&object_in(&root.object_value().ok_or("expected an object")?, "derpMap")?, "Regions")?;
-    let marker = marker(fleet);
+    let derp_map = object_in(&root.object_value().ok_or("expected an object")?, "derpMap")?;
+    let (regions, marker) = (object_in(&derp_map, "Regions")?, marker(fleet));
+    if map.regions.is_empty() && regions.properties().iter().all(|property| is_marked(property, fleet)) {
+        return if regions.properties().is_empty() { Ok(policy.to_owned()) } else { without_regions(&root, derp_map, regions) };
+    }
     for property in regions.properties() {
         let is_current = map.regions.keys().any(|id| property.decoded_name() == Some(id.0.to_string()));
         if !is_current && is_marked(&property, fleet) {
@@ -53,6 +56,20 @@ pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<S
         // Pass the text as a number: the parser inserts numbers verbatim, which is the only way to insert a comment.
         property.set_value(CstInputValue::Number(render(region, &marker, &unit)?.replace('\n', &newline)));
     }
+    Ok(root.to_string())
+}
+
+/// Removes `regions`, and `derp_map` too if it holds nothing else.
+fn without_regions(root: &CstRootNode, derp_map: CstObject, regions: CstObject) -> Result<String, String> {
+    let omits_defaults = |property: &CstObjectProp| {
+        property.decoded_name().is_some_and(|name| name.eq_ignore_ascii_case("OmitDefaultRegions"))
+            && property.value().and_then(|value| value.as_boolean_lit()).is_some_and(|flag| flag.value())
+    };
+    if derp_map.properties().iter().any(omits_defaults) {
+        return Err("clients would have no relay: first remove `OmitDefaultRegions` from `derpMap`".to_owned());
+    }
+    let removed = if derp_map.properties().len() == 1 { derp_map } else { regions };
+    removed.remove();
     Ok(root.to_string())
 }
 
@@ -205,6 +222,20 @@ mod tests {
 
     fn parsed(policy: &str) -> Value {
         CstRootNode::parse(policy, &ParseOptions::default()).expect("HuJSON").to_serde_value().expect("a value")
+    }
+
+    #[test]
+    fn removing_the_last_region_restores_the_policy() {
+        let remove = |policy: &str| with_regions(policy, "a", &DerpMap::default());
+        let add = |policy: &str| with_regions(policy, "a", &map(&[(901, "a.example")])).expect("a policy");
+        for policy in
+            ["{\n\t// Everyone.\n\t\"acls\": [],\n}\n", "{\n\t\"derpMap\": {\n\t\t\"OmitDefaultRegions\": false,\n\t},\n}\n"]
+        {
+            assert_eq!(remove(policy).as_deref(), Ok(policy));
+            assert_eq!(remove(&add(policy)).as_deref(), Ok(policy));
+        }
+        let error = remove(&add(r#"{"derpMap": {"omitDefaultRegions": true}}"#)).expect_err("no relay would be left");
+        assert!(error.contains("first remove `OmitDefaultRegions`"), "{error}");
     }
 
     #[test]

@@ -20,7 +20,9 @@ fn a_link_writes_only_its_regions_to_the_policy_and_removes_them() -> anyhow::Re
         hs.run(&link("--policy")?, 2, "needs Headscale 0.30").await?;
         hs.run(&link("--policy http://hs.invalid")?, 2, "--policy: expected Headscale's https URL").await?;
         hs.run(&link("--policy --public-relays drop")?, 2, "OmitDefaultRegions").await?;
+        hs.run("causeway link --dir . --policy @token", 2, "a token goes before").await?;
         let link = link(&format!("--policy {url}"))?;
+        hs.run(&format!("{link} --dry-run"), 2, "creates no credential").await?;
         hs.run(&format!("HEADSCALE_API_KEY=expired {link}"), 2, "rejects HEADSCALE_API_KEY").await?;
         write_cli(hs)?;
         api.lock().is_read_only = true;
@@ -41,7 +43,7 @@ fn a_link_writes_only_its_regions_to_the_policy_and_removes_them() -> anyhow::Re
         ensure!(!printed.contains("created") && api.lock().writes == 1, "{printed}");
         hs.run(&format!("causeway link --dir . {MANAGE}"), 1, "run `causeway link --unmanage` first").await?;
         hs.run("causeway link --dir . --unmanage; grep 901 default.yaml; cmp stock config.yaml", 0, "clients lose").await?;
-        ensure!(!api.lock().policy.contains("901") && server.starts().await? == 1);
+        ensure!(api.lock().policy == POLICY && server.starts().await? == 1);
         Ok(())
     })
 }
