@@ -17,6 +17,7 @@ use super::headscale::unmanaged::Unmanaged;
 use super::job::Job;
 use super::names::NamePusher;
 use super::policy::observed::Observed;
+use super::policy::text::DEFAULT_FLEET;
 use super::public_regions::PublicRegions;
 use super::public_regions::public_map::PublicMap;
 use super::publisher::Publisher;
@@ -39,8 +40,6 @@ pub(crate) const PUBLIC_MAP_VARIABLE: &str = "CAUSEWAY_LINK_PUBLIC_MAP";
 pub(crate) const NO_FAULT_RESTARTS_VARIABLE: &str = "CAUSEWAY_LINK_NO_FAULT_RESTARTS";
 /// Unlike the other variables, `causeway link` does not store this one.
 pub(crate) const DROPPED_REGIONS_VARIABLE: &str = "CAUSEWAY_LINK_DROPPED_REGIONS";
-
-pub(super) const DEFAULT_FLEET: &str = "relay";
 
 /// Publish the fleet's DERP map to Headscale or Tailscale.
 ///

@@ -21,6 +21,9 @@ const CUSTOM_IDS: RangeInclusive<u64> = 900..=999;
 /// The comment that marks a fleet's region. The fleet's name and a backtick follow it.
 const MARKER: &str = "// Managed by `causeway derpmap sync --fleet ";
 
+/// The name in the marker, unless `--fleet` sets another.
+pub(in crate::publish) const DEFAULT_FLEET: &str = "relay";
+
 /// Returns `policy` with the regions of `map`, and without the other regions that are marked as those of `fleet`.
 ///
 /// # Errors
