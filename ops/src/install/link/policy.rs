@@ -53,10 +53,13 @@ pub(super) async fn choose(link: &mut Link, args: &LinkArgs) -> Result<Option<St
         (None, _) => return Ok(None),
     };
     Api::headscale(FLAG, &url, "any key", None, DEFAULT_TIMEOUT)?.check_address()?;
-    if version_page(&url).await.as_deref().and_then(is_since_0_30) == Some(false) {
+    let is_local = headscale.url().as_deref() == Some(url.trim_end_matches('/'));
+    // A build from source has no version, but its debug page shows which settings it has.
+    let has_old_settings = is_local && headscale.running.has_page() && !headscale.running.is_since_0_30;
+    if has_old_settings || version_page(&url).await.as_deref().and_then(is_since_0_30) == Some(false) {
         return Err(Failure::Usage(format!("{FLAG} needs Headscale 0.30 or later: upgrade it, or use --manage")));
     }
-    if headscale.url().as_deref() == Some(url.trim_end_matches('/')) {
+    if is_local {
         // A variable may override the file, so with a URL, let the server answer.
         if !matches!(args.policy, Some(Some(_))) {
             check_mode(&headscale)?;

@@ -9,7 +9,7 @@ use causeway_proto::derpmap::cross_listing::is_substitute;
 use causeway_proto::derpmap::{DerpMap, Region};
 use causeway_proto::id::RegionId;
 use jsonc_parser::ParseOptions;
-use jsonc_parser::cst::{CstInputValue, CstObject, CstObjectProp, CstRootNode};
+use jsonc_parser::cst::{CstContainerNode, CstInputValue, CstObject, CstObjectProp, CstRootNode};
 use serde::Serialize;
 use serde_json::ser::PrettyFormatter;
 
@@ -36,7 +36,7 @@ pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<S
     let derp_map = object_in(&root.object_value().ok_or("expected an object")?, "derpMap")?;
     let (regions, marker) = (object_in(&derp_map, "Regions")?, marker(fleet));
     if map.regions.is_empty() && regions.properties().iter().all(|property| is_marked(property, fleet)) {
-        return if regions.properties().is_empty() { Ok(policy.to_owned()) } else { without_regions(&root, derp_map, regions) };
+        return if regions.properties().is_empty() { Ok(policy.to_owned()) } else { without_regions(&root, &derp_map, &regions) };
     }
     for property in regions.properties() {
         let is_current = map.regions.keys().any(|id| property.decoded_name() == Some(id.0.to_string()));
@@ -63,7 +63,7 @@ pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<S
 }
 
 /// Removes `regions`, and `derp_map` too if it holds nothing else.
-fn without_regions(root: &CstRootNode, derp_map: CstObject, regions: CstObject) -> Result<String, String> {
+fn without_regions(root: &CstRootNode, derp_map: &CstObject, regions: &CstObject) -> Result<String, String> {
     let omits_defaults = |property: &CstObjectProp| {
         property.decoded_name().is_some_and(|name| name.eq_ignore_ascii_case("OmitDefaultRegions"))
             && property.value().and_then(|value| value.as_boolean_lit()).is_some_and(|flag| flag.value())
@@ -72,7 +72,9 @@ fn without_regions(root: &CstRootNode, derp_map: CstObject, regions: CstObject) 
         return Err("clients would have no relay: first remove `OmitDefaultRegions` from `derpMap`".to_owned());
     }
     let removed = if derp_map.properties().len() == 1 { derp_map } else { regions };
-    removed.remove();
+    if let Some(CstContainerNode::ObjectProp(property)) = removed.parent() {
+        property.remove();
+    }
     Ok(root.to_string())
 }
 
