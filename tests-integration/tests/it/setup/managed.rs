@@ -171,6 +171,7 @@ fn a_failed_installation_leaves_everything_as_it_was() -> anyhow::Result<()> {
             hs.run(&format!("{repair}; cmp stock config.yaml; ! ls | grep -E 'default|causeway-derp|before'"), 0, "").await?;
         }
         // The check passes before the edit, and fails after it.
+        hs.run(": >hook; ./restart", 0, "").await?;
         server.starts().await?;
         hs.run(&server.link(&format!("{MANAGE} --check-command 'cmp stock config.yaml'"))?, 1, "--check-command reports").await?;
         ensure!(server.starts().await? == 0);

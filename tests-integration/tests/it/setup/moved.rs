@@ -28,7 +28,11 @@ async fn a_closed_mesh_port_and_a_new_address_are_each_one_failure_and_never_the
     nyc.until("causeway cluster status", 0, "stale DERP map").await?;
     for server in [&fra, &nyc] {
         server
-            .until(&status("Clients can connect to 2 of 2 relays. A mesh link"), 0, "failure: node `nyc-1` is unreachable")
+            .until(
+                &status("Clients can connect to 2 of 2 relays. A connection between relays is down"),
+                0,
+                "failure: node `nyc-1` is unreachable",
+            )
             .await?;
         server.run("! causeway status | grep 'connects from'", 0, "").await?;
     }

@@ -45,7 +45,7 @@ fn a_headscale_that_would_not_start_is_left_running() -> anyhow::Result<()> {
         hs.until(
             STATUS,
             0,
-            r#""problem":null,"warnings":["this release of Causeway knows Headscale 0.27 to 0.29, but not 0.99.0"#,
+            r#""problem":null,"warnings":["this release of Causeway knows Headscale 0.27 to 0.30, but not 0.99.0"#,
         )
         .await?;
         hs.run("cat db.sqlite* | grep -ac v0.99.0", 0, "").await.map(drop)
