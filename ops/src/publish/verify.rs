@@ -1,6 +1,6 @@
 //! Verifies the changed entries of a map as a client would, before they are published.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use causeway_client::probe::{self, Check};
@@ -8,7 +8,6 @@ use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::checks::Code;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
-use tokio::time::timeout;
 
 use super::map::{Entry, Map};
 use super::roots::Roots;
@@ -90,12 +89,7 @@ pub(super) async fn named_relays(map: &Map) -> Vec<String> {
         let name = &entry.node.host_name;
         let published =
             Some(Vec::from_iter(entry.addresses())).filter(|all| !all.is_empty() && name.parse::<IpAddr>().is_err())?;
-        // If no DNS server answers, the hosts file decides, as it does for a name without records.
-        let (records, resolved) = tokio::join!(
-            timeout(LOOKUP_TIMEOUT, probe::dns::publishable_addresses(name)),
-            timeout(LOOKUP_TIMEOUT, causeway_dial::resolve(name, 0))
-        );
-        let mut found = records.ok().or_else(|| Some(resolved.ok()?.ok()?.iter().map(SocketAddr::ip).collect()))?;
+        let mut found = probe::dns::publishable_addresses_within(name, LOOKUP_TIMEOUT).await;
         found.retain(|found| published.iter().any(|address| address.is_ipv4() == found.is_ipv4()));
         (!found.is_empty() && found.iter().all(|found| published.contains(found))).then(|| entry.relay.clone())
     };

@@ -1,8 +1,10 @@
 //! Resolves a server's own name as clients on other machines would.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use causeway_dial::dns::Resolver;
+use tokio::time::timeout;
 
 use crate::dial::is_private;
 
@@ -17,9 +19,14 @@ pub fn is_public_name(name: &str) -> bool {
 
 /// The addresses of `name` that are fit for a DERP map, in ascending order. /etc/hosts counts only if DNS has no answer.
 pub async fn publishable_addresses(name: &str) -> Vec<IpAddr> {
-    let mut addresses = records(name).await;
+    publishable_addresses_within(name, Duration::MAX).await
+}
+
+/// As [`publishable_addresses`], but DNS has no answer if it takes longer than `limit`.
+pub async fn publishable_addresses_within(name: &str, limit: Duration) -> Vec<IpAddr> {
+    let mut addresses = timeout(limit, records(name)).await.unwrap_or_default();
     if addresses.is_empty()
-        && let Ok(found) = causeway_dial::resolve(name, 0).await
+        && let Ok(Ok(found)) = timeout(limit, causeway_dial::resolve(name, 0)).await
     {
         addresses.extend(found.iter().map(|address| address.ip()));
     }
