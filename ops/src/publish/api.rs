@@ -1,7 +1,6 @@
 //! A client for Tailscale's API, which Headscale 0.30 and later serve too. Its credential can rewrite the access rules, so only the
 //! CLI holds it, never a node.
 
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
@@ -12,6 +11,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
+use super::headscale::url::HeadscaleUrl;
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::web;
@@ -55,8 +55,7 @@ pub(crate) struct Api {
     pub(crate) provider: Provider,
     client: Client,
     base: Url,
-    /// The address of a plain HTTP listener, unless it is loopback, and the flag that has named it.
-    plain_address: Option<(IpAddr, &'static str)>,
+    headscale: Option<HeadscaleUrl>,
     tailnet: String,
     credentials: Credentials,
     /// The last OAuth token, and when it was issued.
@@ -103,69 +102,31 @@ impl Api {
         let base =
             base.ok_or_else(|| Failure::Usage(format!("TAILSCALE_BASE_URL: expected an https URL, such as {BASE_URL}")))?;
         let (client, tailnet) = (web::client(&base, None, timeout)?, variable("TAILSCALE_TAILNET").unwrap_or("-".to_owned()));
-        Ok(Self {
-            provider: Provider::Tailscale,
-            client,
-            base,
-            plain_address: None,
-            tailnet,
-            credentials,
-            token: Mutex::default(),
-        })
+        Ok(Self { provider: Provider::Tailscale, client, base, headscale: None, tailnet, credentials, token: Mutex::default() })
     }
 
-    /// The Headscale at `url`, which is the value of `flag`.
-    pub(crate) fn headscale(
-        flag: &'static str,
-        url: &str,
-        key: &str,
-        trust: Option<Trust>,
-        timeout: Duration,
-    ) -> Result<Self, Failure> {
-        let usage = |problem: &str| Failure::Usage(format!("{flag}: {problem}"));
-        let invalid = || usage("expected Headscale's https URL, such as https://headscale.example.com");
-        let (base, plain_address) = if let Some(base) = web::secure_url(url) {
-            (base, None)
-        } else {
-            let base = Url::parse(url).ok().filter(|base| base.scheme() == "http").ok_or_else(invalid)?;
-            let address = base.host_str().and_then(|host| host.trim_matches(['[', ']']).parse().ok()).ok_or_else(invalid)?;
-            (base, Some((address, flag)))
-        };
+    pub(crate) fn headscale(url: HeadscaleUrl, key: &str, trust: Option<Trust>, timeout: Duration) -> Result<Self, Failure> {
         let key = Zeroizing::new(key.trim().to_owned());
         let credentials = match client_id_in(&key).map(str::to_owned) {
-            _ if key.is_empty() => return Err(usage(&format!("set {KEY_VARIABLE} to {NEW_KEY}"))),
+            _ if key.is_empty() => return Err(Failure::Usage(format!("{}: set {KEY_VARIABLE} to {NEW_KEY}", url.flag))),
             Some(id) => Credentials::OAuth { id, secret: key },
             None => Credentials::ApiKey(key),
         };
-        let client = if plain_address.is_some() { web::direct_client(timeout)? } else { web::client(&base, trust, timeout)? };
+        let client = if url.is_plain() { web::direct_client(timeout)? } else { web::client(&url.base, trust, timeout)? };
         Ok(Self {
             provider: Provider::Headscale,
             client,
-            base,
-            plain_address,
+            base: url.base.clone(),
+            headscale: Some(url),
             tailnet: "-".to_owned(),
             credentials,
             token: Mutex::default(),
         })
     }
 
-    /// Fails if the credential would leave this machine unencrypted. The machine's addresses can change, so this is checked for
-    /// each session.
-    pub(crate) fn check_address(&self) -> Result<(), Failure> {
-        // Compare with the interfaces' addresses. With `ip_nonlocal_bind`, a successful bind would not prove that the address is
-        // local.
-        let is_own = |address: &IpAddr| if_addrs::get_if_addrs().iter().flatten().any(|interface| interface.ip() == *address);
-        match self.plain_address.filter(|(address, _)| !is_own(address)) {
-            Some((address, flag)) => Err(Failure::Usage(format!(
-                "{flag}: {address} is not an address of this machine: expected Headscale's https URL, such as \
-                 https://headscale.example.com"
-            ))),
-            None => Ok(()),
-        }
-    }
-
     pub(crate) async fn log_in(&self) -> Result<Session<'_>, Failure> {
-        self.check_address()?;
+        // The machine's addresses can change.
+        self.headscale.iter().try_for_each(HeadscaleUrl::check_address)?;
         let mut cached = self.token.lock().await;
         let token = match (&self.credentials, cached.clone().filter(|(_, issued)| issued.elapsed() < TOKEN_REUSE)) {
             (Credentials::ApiKey(key), _) => key.to_string(),

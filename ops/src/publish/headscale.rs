@@ -13,6 +13,7 @@ pub(crate) mod manager_status;
 pub(crate) mod output;
 pub(crate) mod running;
 pub(super) mod unmanaged;
+pub(crate) mod url;
 mod versions;
 
 use serde_json::Value;

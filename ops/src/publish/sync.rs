@@ -14,6 +14,7 @@ use super::control_server::{ControlServer, LocalSettings};
 use super::destination::{Destination, Tailnet};
 use super::feed::Feed;
 use super::headscale::unmanaged::Unmanaged;
+use super::headscale::url::HeadscaleUrl;
 use super::job::Job;
 use super::names::NamePusher;
 use super::policy::observed::Observed;
@@ -126,16 +127,13 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
         file.as_ref().map(Trust::ca_file).transpose().map_err(|error| Failure::Usage(format!("{flag}: {error}")))
     };
     let key = zeroize::Zeroizing::new(std::env::var(KEY_VARIABLE).unwrap_or_default());
-    let headscale = |flag, url| Api::headscale(flag, url, &key, trust("--names-ca", &args.names_ca)?, settings.timeout);
-    let policy = args.policy.as_deref().map(|url| headscale("--policy", url)).transpose()?;
+    let headscale = |url| Api::headscale(url, &key, trust("--names-ca", &args.names_ca)?, settings.timeout);
+    let policy = args.policy.as_deref().map(|url| headscale(HeadscaleUrl::parse("--policy", url)?)).transpose()?;
     let token = std::env::var(LINK_TOKEN_VARIABLE).ok().filter(|token| !token.is_empty());
     let token = token.map(|token| TokenClient::new(Kind::Link, &token)).transpose()?;
-    let names = args.names.as_deref().map(|url| headscale("--names", url)).transpose()?;
-    // With a link token, skip this check: the service of `causeway link` must keep publishing the map after its machine's address
-    // has changed.
-    if token.is_none() {
-        names.iter().try_for_each(Api::check_address)?;
-    }
+    // The service of `causeway link` must keep publishing the map after its machine's address has changed.
+    let parse = if token.is_some() { HeadscaleUrl::parse } else { HeadscaleUrl::checked };
+    let names = args.names.as_deref().map(|url| headscale(parse("--names", url)?)).transpose()?;
     let names = names.map(|headscale| NamePusher { headscale, network: &args.network, settings, token: token.as_ref() });
     let roots = match trust("--tls-ca", &args.tls_ca)? {
         Some(ca) => Roots::Given(ca),

@@ -15,12 +15,13 @@ use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::client::connection::DEFAULT_TIMEOUT;
 use crate::client::token::{LINK_TOKEN_VARIABLE, TokenClient};
-use crate::publish::api::{Api, KEY_VARIABLE, client_id_in};
+use crate::publish::api::{Api, KEY_VARIABLE};
 use crate::publish::headscale::cli::Cli;
 use crate::publish::headscale::local::Config;
 use crate::publish::headscale::machines;
 use crate::publish::headscale::manager::link_file;
 use crate::publish::headscale::manager::settings::Settings;
+use crate::publish::headscale::url::HeadscaleUrl;
 use crate::publish::sync::{CONFIG_VARIABLE, FAILOVER_VARIABLE, METRICS_VARIABLE, NO_FAULT_RESTARTS_VARIABLE};
 
 /// Records `--no-names` among the stored variables. Only `link` reads it.
@@ -180,33 +181,20 @@ impl Link {
         Ok(())
     }
 
-    /// Makes sure that the link's credential passes `test` at the Headscale at `url`, which is the value of `flag`. Creates a new
-    /// one if there is none, or if Headscale rejects the stored one, as after its expiry.
+    /// Makes sure that the link's credential passes `test` at the Headscale at `url`, which is the value of `flag`.
     pub(super) async fn provide_key(
         &mut self,
         flag: &'static str,
         url: &str,
         test: impl AsyncFn(&Api) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let api = |key: &str| Api::headscale(flag, url, key, None, DEFAULT_TIMEOUT);
-        let mut rejection = None;
-        if let Some(key) = self.publisher.get(KEY_VARIABLE) {
-            let api = api(key)?;
-            api.check_address()?;
-            match test(&api).await {
-                Err(rejected @ Failure::Usage(_)) if std::env::var_os(KEY_VARIABLE).is_none() => rejection = Some(rejected),
-                outcome => return outcome,
-            }
+        let url = HeadscaleUrl::checked(flag, url)?;
+        let test = async |key: &str| test(&Api::headscale(url.clone(), key, None, DEFAULT_TIMEOUT)?).await;
+        let config = self.publisher.get(CONFIG_VARIABLE).map(str::to_owned);
+        match self.publisher.renew_key(&Cli { program: "headscale".as_ref(), config: config.as_deref() }, &test).await? {
+            Some(new) => test(&new).await,
+            None => Ok(()),
         }
-        let (cli, scopes) =
-            (Cli { program: "headscale".as_ref(), config: self.publisher.get(CONFIG_VARIABLE) }, self.publisher.scopes());
-        let key = cli.create_credential(scopes).await.map_err(|error| rejection.unwrap_or_else(|| error.into()))?;
-        self.publisher.set(KEY_VARIABLE, &key);
-        note(&match client_id_in(&key) {
-            Some(id) => format!("created a Headscale OAuth client ({id}) with the scopes {scopes}; it stays on this machine"),
-            None => "created a Headscale API key for reading the machines' names; it stays on this machine".to_owned(),
-        });
-        test(&api(&key)?).await
     }
 }
 

@@ -15,6 +15,7 @@ use crate::publish::headscale::debug_page::version_page;
 use crate::publish::headscale::local::Config;
 use crate::publish::headscale::manager::supervision::write_placeholder;
 use crate::publish::headscale::output::is_since_0_30;
+use crate::publish::headscale::url::HeadscaleUrl;
 use crate::publish::sync::{CONFIG_VARIABLE, PUBLIC_MAP_VARIABLE};
 
 pub(super) const FLAG: &str = "--policy";
@@ -52,7 +53,7 @@ pub(super) async fn choose(link: &mut Link, args: &LinkArgs) -> Result<Option<St
         }
         (None, _) => return Ok(None),
     };
-    Api::headscale(FLAG, &url, "any key", None, DEFAULT_TIMEOUT)?.check_address()?;
+    HeadscaleUrl::checked(FLAG, &url)?;
     let is_local = headscale.url().as_deref() == Some(url.trim_end_matches('/'));
     // A build from source has no version, but its debug page shows which settings it has.
     let has_old_settings = is_local && headscale.running.has_page() && !headscale.running.is_since_0_30;
@@ -154,5 +155,5 @@ pub(super) async fn leave(link: &mut Link, args: &LinkArgs, url: &str) -> Result
 }
 
 fn api(link: &Link, url: &str) -> Result<Api, Failure> {
-    Api::headscale(FLAG, url, link.publisher.get(KEY_VARIABLE).unwrap_or_default(), None, DEFAULT_TIMEOUT)
+    Api::headscale(HeadscaleUrl::parse(FLAG, url)?, link.publisher.get(KEY_VARIABLE).unwrap_or_default(), None, DEFAULT_TIMEOUT)
 }

@@ -14,7 +14,9 @@ use super::account::Account;
 use super::files::Files;
 use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
-use crate::publish::headscale::cli::{NAMES_SCOPES, POLICY_SCOPES};
+use crate::base::output::note;
+use crate::publish::api::{KEY_VARIABLE, client_id_in};
+use crate::publish::headscale::cli::{Cli, NAMES_SCOPES, POLICY_SCOPES};
 use crate::publish::sync::{DROPPED_REGIONS_VARIABLE, MANAGER_VARIABLE, NO_FAULT_RESTARTS_VARIABLE, PUBLIC_MAP_VARIABLE};
 
 const OPTIONS_VARIABLE: &str = "OPTIONS";
@@ -108,9 +110,30 @@ impl Publisher {
         self.route == Route::Tailscale
     }
 
-    /// The OAuth scopes that a credential for Headscale needs.
-    pub(super) const fn scopes(&self) -> &'static str {
-        if matches!(self.route, Route::Policy(_)) { POLICY_SCOPES } else { NAMES_SCOPES }
+    /// Creates a credential for Headscale if there is none, or if Headscale rejects the stored one in `test`, as after its expiry.
+    /// Returns the new one. A credential from the environment is never replaced.
+    pub(super) async fn renew_key(
+        &mut self,
+        cli: &Cli<'_>,
+        test: impl AsyncFn(&str) -> Result<(), Failure>,
+    ) -> Result<Option<String>, Failure> {
+        let mut rejection = None;
+        if let Some(key) = self.get(KEY_VARIABLE) {
+            match test(key).await {
+                Err(rejected @ Failure::Usage(_)) if std::env::var_os(KEY_VARIABLE).is_none_or(|given| given.is_empty()) => {
+                    rejection = Some(rejected)
+                }
+                outcome => return outcome.map(|()| None),
+            }
+        }
+        let scopes = if matches!(self.route, Route::Policy(_)) { POLICY_SCOPES } else { NAMES_SCOPES };
+        let key = cli.create_credential(scopes).await.map_err(|error| rejection.unwrap_or_else(|| error.into()))?;
+        self.set(KEY_VARIABLE, &key);
+        note(&match client_id_in(&key) {
+            Some(id) => format!("created a Headscale OAuth client ({id}) with the scopes {scopes}; it stays on this machine"),
+            None => "created a Headscale API key for reading the machines' names; it stays on this machine".to_owned(),
+        });
+        Ok(Some(key))
     }
 
     /// Selects Tailscale or Headscale as the control server. A switch discards the options for the previous one.

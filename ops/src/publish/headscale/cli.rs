@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::process::Output;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 
 use super::output::is_unknown_command;
 
@@ -24,20 +24,21 @@ impl Cli<'_> {
 
     /// Creates an OAuth client with `scopes`, and returns its secret. Before Headscale 0.30, creates an API key instead.
     pub(crate) async fn create_credential(&self, scopes: &str) -> anyhow::Result<String> {
-        let client = ["api", "oauth-clients", "create", scopes, "--description", "causeway link"];
-        for command in [&client[..], &["apikeys", "create", "--expiration", "3650d"]] {
-            let created = self.run(command).await?;
-            let printed = String::from_utf8_lossy(&created.stderr);
-            // Before 0.30, `api` is an alias of `apikeys`, which rejects the flag instead of the subcommand.
-            if created.status.success() || !is_unknown_command(&printed) && !printed.contains("unknown flag: --description") {
-                ensure!(created.status.success(), "headscale {}: {}", command.join(" "), printed.trim());
-                let printed = String::from_utf8_lossy(&created.stdout);
-                return Ok(printed.split_whitespace().last().context("headscale printed no key")?.to_owned());
-            }
-        }
-        bail!(
+        // Before 0.30, `api` is an alias of `apikeys`, so this prints the help of that command.
+        let help = self.run(&["api", "oauth-clients", "--help"]).await?;
+        let command: &[&str] = if String::from_utf8_lossy(&help.stdout).contains("oauth-clients") {
+            &["api", "oauth-clients", "create", scopes, "--description", "causeway link"]
+        } else {
+            &["apikeys", "create", "--expiration", "3650d"]
+        };
+        let created = self.run(command).await?;
+        let error = String::from_utf8_lossy(&created.stderr);
+        ensure!(
+            !is_unknown_command(&error),
             "this Headscale has no `apikeys` command: create a key for its API as its manual describes, and set it in HEADSCALE_API_KEY"
-        )
+        );
+        ensure!(created.status.success(), "headscale {}: {}", command.join(" "), error.trim());
+        Ok(String::from_utf8_lossy(&created.stdout).split_whitespace().last().context("headscale printed no key")?.to_owned())
     }
 
     async fn run(&self, arguments: &[&str]) -> anyhow::Result<Output> {

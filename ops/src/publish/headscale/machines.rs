@@ -92,19 +92,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_http_is_only_for_this_machines_addresses() {
-        let check = |url: &str| Api::headscale("--names", url, "key", None, std::time::Duration::from_secs(1))?.check_address();
-        for interface in if_addrs::get_if_addrs().expect("the interfaces") {
-            let url = format!("http://{}", std::net::SocketAddr::new(interface.ip(), 8080));
-            assert!(check(&url).is_ok(), "{url}");
-        }
-        for url in ["http://198.51.100.77:8080", "http://0.0.0.0", "http://224.0.0.1", "http://hs.example.com", "ftp://127.0.0.1"]
-        {
-            assert!(matches!(check(url), Err(Failure::Usage(_))), "{url}");
-        }
-    }
-
-    #[test]
     fn an_expiry_is_a_time_or_never_or_unknown() {
         let times = [None, Some("0001-01-01T00:00:00Z"), Some("1970-01-01T00:02:03.000004567Z"), Some("soon")];
         assert_eq!(times.map(expires_us), [Some(0), Some(0), Some(123_000_004), None]);

@@ -25,6 +25,7 @@ use crate::publish::headscale::debug_page::version_page;
 use crate::publish::headscale::local::Config;
 use crate::publish::headscale::machines;
 use crate::publish::headscale::manager::settings::Settings;
+use crate::publish::headscale::url::HeadscaleUrl;
 use crate::publish::sync::{FAILOVER_VARIABLE, MANAGER_VARIABLE};
 
 const KEY_FILE: &str = "api-key";
@@ -74,15 +75,14 @@ impl<'a> Publishing<'a> {
         let url = if config.has_tls() { config.url() } else { config.address().map(|address| format!("http://{address}")) };
         let local_url = args.policy.clone().flatten().or(url.clone()).unwrap_or_default();
         if args.policy.is_some() {
-            Api::headscale(policy::FLAG, &local_url, "any key", None, KEY_TEST_TIMEOUT)
-                .map_err(|failure| anyhow!("{failure}"))?;
+            HeadscaleUrl::parse(policy::FLAG, &local_url).map_err(|failure| anyhow!("{failure}"))?;
             publisher.route = Route::Policy(local_url.clone());
         } else {
             publisher.set(MANAGER_VARIABLE, settings.status_file.display());
         }
         // Drop an invalid URL with a warning. The publisher would exit on it, and then deliver no map either.
         let url = args.names.clone().or(url).filter(|_| !args.no_names).filter(|url| {
-            let checked = Api::headscale("--names", url, "any key", None, KEY_TEST_TIMEOUT).and_then(|api| api.check_address());
+            let checked = HeadscaleUrl::checked("--names", url);
             checked.inspect_err(|failure| note(&format!("warning: clients will have no names: {failure}"))).is_ok()
         });
         Ok(Self {
@@ -125,7 +125,6 @@ impl<'a> Publishing<'a> {
     /// manager's.
     async fn prepare_policy(&mut self) -> Result<(), Failure> {
         let (url, file) = (self.local_url.clone(), self.settings.state_file.with_file_name(POLICY_KEY_FILE));
-        let api = |key: &str| Api::headscale(policy::FLAG, &url, key, None, KEY_TEST_TIMEOUT);
         if self.publisher.route != Route::File {
             // Wait for the listener first, because a stored credential cannot be tested without it.
             version_page(&url).await.context("Headscale does not answer yet")?;
@@ -133,7 +132,7 @@ impl<'a> Publishing<'a> {
             return Ok(write_atomically(&file, self.publisher.get(KEY_VARIABLE).unwrap_or_default(), 0o600)?);
         }
         let Ok(key) = input::read_string(&file) else { return Ok(()) };
-        remove_regions(api(&key)?).await?;
+        remove_regions(Api::headscale(HeadscaleUrl::parse(policy::FLAG, &url)?, &key, None, KEY_TEST_TIMEOUT)?).await?;
         Ok(remove_file(&file)?)
     }
 
@@ -176,7 +175,7 @@ impl<'a> Publishing<'a> {
     async fn update_names(&mut self) -> bool {
         let Some(url) = self.pending_names.clone().filter(|_| Instant::now() >= self.next_key_attempt) else { return false };
         if let Err(error) = self.provide_key(&url, KEY_FILE).await {
-            self.key_news.tell(format!("warning: clients have no names yet: {error:#}; retrying, unless you set {KEY_VARIABLE}"));
+            self.key_news.tell(format!("warning: clients have no names yet: {error}; retrying, unless you set {KEY_VARIABLE}"));
             self.next_key_attempt = Instant::now() + KEY_RETRY;
             return false;
         }
@@ -184,27 +183,31 @@ impl<'a> Publishing<'a> {
         true
     }
 
-    async fn provide_key(&mut self, url: &str, file_name: &str) -> anyhow::Result<()> {
+    /// Loads the credential from `file_name` in the state directory, or creates it there, unless the link has one.
+    async fn provide_key(&mut self, url: &str, file_name: &str) -> Result<(), Failure> {
         if self.publisher.get(KEY_VARIABLE).is_some() {
             return Ok(());
         }
         let file = self.settings.state_file.with_file_name(file_name);
-        if let Ok(key) = input::read_string(&file)
-            && !is_rejected(url, &key).await
-        {
+        if let Ok(key) = input::read_string(&file) {
             self.publisher.set(KEY_VARIABLE, key);
-            return Ok(());
         }
-        let key = Cli { program: self.program, config: self.settings.config.to_str() }
-            .create_credential(self.publisher.scopes())
-            .await?;
-        self.publisher.set(KEY_VARIABLE, &key);
-        write_atomically(&file, &key, 0o600)
+        // Only a rejection counts, because Headscale may still be starting.
+        let test = async |key: &str| match machines::list(&Api::headscale(
+            HeadscaleUrl::parse("--names", url)?,
+            key,
+            None,
+            KEY_TEST_TIMEOUT,
+        )?)
+        .await
+        {
+            Err(rejected @ Failure::Usage(_)) => Err(rejected),
+            _ => Ok(()),
+        };
+        let cli = Cli { program: self.program, config: self.settings.config.to_str() };
+        if let Some(new) = self.publisher.renew_key(&cli, test).await.inspect_err(|_| self.publisher.unset(KEY_VARIABLE))? {
+            write_atomically(&file, &new, 0o600)?;
+        }
+        Ok(())
     }
-}
-
-/// Whether Headscale rejects the API key, which may have expired or be missing from a restored database.
-async fn is_rejected(url: &str, key: &str) -> bool {
-    let listed = async { machines::list(&Api::headscale("--names", url, key, None, KEY_TEST_TIMEOUT)?).await };
-    matches!(listed.await, Err(Failure::Usage(_)))
 }

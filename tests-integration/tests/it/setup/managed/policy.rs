@@ -9,7 +9,10 @@ const POLICY: &str = "{\n\t// Everyone.\n\t\"acls\": [],\n}\n";
 fn write_cli(hs: &Shell) -> anyhow::Result<()> {
     let (file, create) = (hs.dir.path().join("headscale"), "api oauth-clients create policy_file,devices:core:read");
     fs::remove_file(&file)?;
-    write_program(&file, &format!("#!/bin/sh\ncase $* in '{create} '*) echo {CLIENT_SECRET} ;; *) exit 1 ;; esac"))
+    write_program(
+        &file,
+        &format!("#!/bin/sh\ncase $* in '{create} '*) echo {CLIENT_SECRET} ;; *--help) echo $* ;; *) exit 1 ;; esac"),
+    )
 }
 
 #[test]
