@@ -61,13 +61,14 @@ check: fmt-check clippy doc deny script-check go-check python-check web-check te
 fmt-check:
 	$(CARGO) fmt --all -- --check
 
+# These two have their own target directory, so that they do not block a build.
 .PHONY: clippy
 clippy:
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --target-dir $(TARGET_DIR)/check --workspace --all-targets -- -D warnings
 
 .PHONY: doc
 doc:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc -q --workspace --no-deps
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc -q --target-dir $(TARGET_DIR)/check --workspace --no-deps
 
 .PHONY: deny
 deny:
@@ -107,7 +108,7 @@ advisories: ## Looks for known vulnerabilities of dependencies; fetches the advi
 
 .PHONY: fix
 fix: ## Formats Rust, the console and Terraform, applies clippy's fixes, regenerates the generated files
-	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --target-dir $(TARGET_DIR)/check --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-node $(SAME_FEATURES) --lib -- the_example_file_says
 	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-ops $(SAME_FEATURES) --lib -- the_reference_is_current
