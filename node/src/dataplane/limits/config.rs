@@ -77,7 +77,7 @@ section! {
         /// the node drops an occasional full-size packet, so that the transfer slows down. 0: never;
         /// at most 10000. See docs/operations/throughput.md.
         sender_backlog_ms: u32 = 30, range: 0..=10_000, live: true;
-        /// Spread bursts of packets for distant clients, which speeds up transfers from CUBIC senders. See
+        /// Spread the acknowledgements for distant clients, which speeds up their transfers. See
         /// docs/operations/throughput.md.
         // Deliberately not `live`, so that no fleet policy can set it: a node on release 0.5.0 could not read such a policy.
         pacing: bool = true;

@@ -1,41 +1,41 @@
-//! Paces the packets for a client (see `docs/operations/throughput.md`).
+//! Spreads the acknowledgements that a client receives (see `docs/operations/throughput.md`).
 //!
-//! A transfer inside a tunnel is clocked by its acknowledgements. A burst of data is acknowledged at once, which releases another
-//! burst, and that overflows the 32-packet send queue of an upstream client. So packets are spread out, as if the path were a link
-//! slightly faster than its traffic. Rates are in packets per second.
+//! A transfer inside a tunnel sends data as its acknowledgements (ACKs) arrive. If they arrive together, it sends a burst, which
+//! overflows the 32-packet send queue of an upstream client. So ACKs are held, as if their path were a link slightly faster than
+//! their traffic, and all other packets pass them. Encryption leaves only size and timing to recognise an ACK by.
 //!
-//! Pacing costs nothing while no packets are queued, and one clock read per millisecond otherwise.
+//! Rates are in ACKs per second.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Nearer clients are not paced: the timer has a resolution of a millisecond.
-const RTT_MIN: Duration = Duration::from_millis(1);
+/// Nearer clients are not paced. A burst is spread over half the RTT, which takes at least two ticks of the timer.
+pub(super) const RTT_MIN: Duration = Duration::from_millis(4);
 
-/// A burst is spread over half an RTT, within these bounds in seconds. It needs a few ticks of the timer, and a ping may be
-/// delayed as long in each direction.
-const SPREAD_MIN: f64 = 0.004;
-const SPREAD_MAX: f64 = 0.010;
+/// The longest ACK as a WireGuard packet: TCP over IPv6 with timestamps and three SACK blocks.
+const ACK_LEN_MAX: usize = 144;
 
-/// The bounds of the rate that spreads a burst. The maximum is about 120 Mbit/s, which is what an upstream client sustains.
-const BURST_RATE_MIN: f64 = 1_000.0;
-const BURST_RATE_MAX: f64 = 12_000.0;
+/// The ACKs of a connection grow by one SACK block at a time, which is less than this. A ping or a keystroke is longer by more.
+const GROWTH_MAX: usize = 32;
 
-/// The time constant, in seconds, with which the burst size decays. It is reset when the queue empties.
-const BURST_MEMORY: f64 = 0.050;
+/// Small packets form a run if they have one sender and shorter gaps than this. The first `AT_ONCE` of a run are never held.
+const RUN_GAP: Duration = Duration::from_millis(4);
+const AT_ONCE: f64 = 2.0;
 
-/// This many packets may be sent at once.
-const AT_ONCE: f64 = 5.0;
+/// No packet is held longer, apart from the timer's granularity of up to 2 ms.
+const HOLD_MAX: Duration = Duration::from_millis(23);
+
+/// No more packets are held. It bounds their memory, and the search for a sender's last one.
+const HELD_MAX: usize = 256;
+
+const RATE_MIN: f64 = 333.0;
 
 /// The ratio of the pacing rate to sustained traffic. With more, a window stays a burst, and a shorter scheduling stall of the
 /// client overflows its queue.
 const HEADROOM: f64 = 1.1;
 
-/// The queue drains within `FAST_DELAY` seconds if packets arrive at `FAST_RATE`, which is about 100 Mbit/s.
-const FAST_DELAY: f64 = 0.003_2;
-const FAST_RATE: f64 = 10_000.0;
-
-/// Below this RTT in seconds, the sender's buffer does not limit a transfer, so the delay may grow in inverse proportion.
-const RTT_FAR: f64 = 0.050;
+/// The time constant, in seconds, with which the burst size decays. It is reset when no ACK is held.
+const BURST_MEMORY: f64 = 0.050;
 
 /// The arrival rate is averaged over four RTTs, which is two of a transfer between two clients, within these bounds in seconds.
 const MEMORY_ROUND_TRIPS: f64 = 4.0;
@@ -45,150 +45,188 @@ const MEMORY_MAX: f64 = 0.4;
 /// Credit accumulates for at most one interval of a punctual writer, in seconds, because catching up would cause a burst.
 const CREDIT_INTERVAL: f64 = 0.001_25;
 
-/// The pacing state of one connection.
-#[derive(Debug, Default)]
-pub(super) struct Pacer {
-    /// The moving average of arriving packets per second.
+/// What the pacer sees of a packet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    pub(super) flow: u64,
+    pub(super) len: usize,
+    pub(super) at: Instant,
+}
+
+/// Whether a WireGuard packet of `len` bytes may be an ACK.
+pub(super) const fn is_small(len: usize) -> bool {
+    len <= ACK_LEN_MAX
+}
+
+/// Holds the ACKs for one client, in the order of their arrival.
+#[derive(Debug)]
+pub(super) struct Pacer<T> {
+    held: VecDeque<(Arrival, T)>,
+    /// The last small packet, and how many came before it in its run.
+    last: Option<(Arrival, f64)>,
+    /// The small packets since the last update, and those of them that were not held.
+    arrived: f64,
+    passed: f64,
+    /// The moving average of arriving ACKs.
     arrival_rate: f64,
-    /// The queued packets that `arrival_rate` already includes.
-    counted: f64,
-    /// The recent peak of queued packets.
+    /// The recent peak of held ACKs.
     burst: f64,
-    /// Packets that may be sent now.
+    /// ACKs that may leave now.
     free: f64,
-    /// The time of the last call to [`Self::allows`].
-    at: Option<Instant>,
-    is_disabled: bool,
+    updated_at: Option<Instant>,
 }
 
-impl Pacer {
-    pub(super) const fn disable(&mut self) {
-        self.is_disabled = true;
-    }
-
-    /// How many packets may be sent now, if `waiting` packets are queued.
-    pub(super) fn allows(&mut self, waiting: f64, round_trip: Duration, now: Instant) -> f64 {
-        if self.is_disabled || round_trip < RTT_MIN {
-            self.at = None;
-            return f64::INFINITY;
+impl<T> Default for Pacer<T> {
+    fn default() -> Self {
+        Self {
+            held: VecDeque::new(),
+            last: None,
+            arrived: 0.0,
+            passed: 0.0,
+            arrival_rate: 0.0,
+            burst: 0.0,
+            free: 0.0,
+            updated_at: None,
         }
-        let round_trip = round_trip.as_secs_f64();
-        let elapsed = self.at.replace(now).map_or(f64::INFINITY, |at| now.saturating_duration_since(at).as_secs_f64());
-        let memory = (round_trip * MEMORY_ROUND_TRIPS).clamp(MEMORY_MIN, MEMORY_MAX);
-        let left_over = std::mem::replace(&mut self.counted, waiting).clamp(0.0, waiting);
-        self.arrival_rate = self.arrival_rate * (-elapsed / memory).exp() + (waiting - left_over) / memory;
-        self.burst = if left_over > 0.0 { waiting.max(self.burst * (-elapsed / BURST_MEMORY).exp()) } else { waiting };
-        let for_burst = (self.burst / (round_trip / 2.0).clamp(SPREAD_MIN, SPREAD_MAX)).clamp(BURST_RATE_MIN, BURST_RATE_MAX);
-        let drain_time = drain_time(self.arrival_rate, round_trip).min(memory / 2.0);
-        let rate = for_burst.max(self.arrival_rate * HEADROOM).max(waiting / drain_time);
-        self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * CREDIT_INTERVAL));
-        self.free
-    }
-
-    /// Records sent packets.
-    pub(super) fn sent(&mut self, packets: f64) {
-        self.free -= packets;
-        self.counted -= packets;
     }
 }
 
-/// The time in seconds within which the queue drains.
-///
-/// It falls with the cube of the arrival rate, because senders with opposite needs are less than a factor of two apart. At 50 ms,
-/// CUBIC reaches about 70 Mbit/s only if its bursts are spread over about 10 ms. BBR reaches about 115 Mbit/s with a fixed amount of
-/// data in flight, and so loses throughput in proportion to any delay.
-fn drain_time(arrival_rate: f64, round_trip: f64) -> f64 {
-    FAST_DELAY * (FAST_RATE / arrival_rate).powi(3) * (RTT_FAR / round_trip).max(1.0)
+impl<T> Pacer<T> {
+    pub(super) fn len(&self) -> usize {
+        self.held.len()
+    }
+
+    /// Holds a [small](is_small) packet if it looks like an ACK of a transfer. Returns a packet to send now: this one if it is not
+    /// held, or the oldest if too many are.
+    pub(super) fn offer(&mut self, arrival: Arrival, packet: T) -> Option<T> {
+        let last = self.last.filter(|(last, _)| last.flow == arrival.flow && arrival.at < last.at + RUN_GAP);
+        let (_, in_run) = *self.last.insert((arrival, last.map_or(0.0, |(_, in_run)| in_run + 1.0)));
+        let is_ack = match self.held.iter().rfind(|(held, _)| held.flow == arrival.flow) {
+            Some((previous, _)) => arrival.len < previous.len + GROWTH_MAX,
+            None => in_run >= AT_ONCE,
+        };
+        self.arrived += 1.0;
+        if !is_ack {
+            self.passed += 1.0;
+            return Some(packet);
+        }
+        let oldest = if self.held.len() == HELD_MAX { self.take() } else { None };
+        self.held.push_back((arrival, packet));
+        oldest
+    }
+
+    /// How many of the held packets are due. The caller must [`take`](Self::take) them.
+    pub(super) fn due(&mut self, round_trip: Duration, now: Instant) -> usize {
+        let elapsed = self.updated_at.replace(now).map_or(f64::INFINITY, |at| now.saturating_duration_since(at).as_secs_f64());
+        let memory = (round_trip.as_secs_f64() * MEMORY_ROUND_TRIPS).clamp(MEMORY_MIN, MEMORY_MAX);
+        self.arrival_rate = self.arrival_rate * (-elapsed / memory).exp() + std::mem::take(&mut self.arrived) / memory;
+        self.burst = (self.held.len() as f64).max(self.burst * (-elapsed / BURST_MEMORY).exp());
+        let spread = (round_trip / 2).min(HOLD_MAX).as_secs_f64();
+        let rate = (self.burst / spread).max(self.arrival_rate * HEADROOM).max(RATE_MIN);
+        self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * CREDIT_INTERVAL)) - std::mem::take(&mut self.passed);
+        let is_due = |(index, (held, _)): &(usize, &(Arrival, T))| (*index as f64) < self.free || held.at + HOLD_MAX <= now;
+        let due = self.held.iter().enumerate().take_while(is_due).count();
+        self.free = (self.free - due as f64).max(-1.0);
+        due
+    }
+
+    /// Removes the oldest packet.
+    pub(super) fn take(&mut self) -> Option<T> {
+        let (_, packet) = self.held.pop_front()?;
+        if self.held.is_empty() {
+            (self.held, self.burst) = (VecDeque::new(), 0.0);
+        }
+        Some(packet)
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
-    /// One poll by the writer.
-    #[derive(Debug)]
-    struct Poll {
-        sent: usize,
-        waiting: usize,
-    }
+    /// A packet's millisecond of arrival, flow and length.
+    type Packet = (u64, u64, usize);
 
-    /// Simulates three seconds in which `arrivals` gives the arrivals of each millisecond, and the writer polls `every`
-    /// milliseconds.
-    fn polls(arrivals: impl Fn(u64) -> usize, round_trip_ms: u64, every: u64) -> Vec<Poll> {
-        let (mut pacer, start, mut waiting, mut polls) = (Pacer::default(), Instant::now(), 0, Vec::new());
-        for ms in 0..3_000 {
-            waiting += arrivals(ms);
-            if ms % every == 0 {
-                let now = start + Duration::from_millis(ms);
-                let allowed = pacer.allows(waiting as f64, Duration::from_millis(round_trip_ms), now);
-                let sent = (0..waiting).take_while(|before| (*before as f64) < allowed).count();
-                pacer.sent(sent as f64);
-                waiting -= sent;
-                polls.push(Poll { sent, waiting });
+    /// The index and the delay in milliseconds of each packet, in the order in which they leave. The writer polls every millisecond.
+    fn departures(packets: &[Packet], round_trip_ms: u64) -> Vec<(usize, u64)> {
+        let (mut pacer, start, mut left) = (Pacer::default(), Instant::now(), Vec::new());
+        let mut arrivals = packets.iter().enumerate().peekable();
+        for ms in 0.. {
+            let (at, mut leaving) = (start + Duration::from_millis(ms), Vec::new());
+            while let Some((index, &(_, flow, len))) = arrivals.next_if(|(_, packet)| packet.0 == ms) {
+                leaving.extend(pacer.offer(Arrival { flow, len, at }, index));
+            }
+            let due = pacer.due(Duration::from_millis(round_trip_ms), at);
+            leaving.extend(std::iter::from_fn(|| pacer.take()).take(due));
+            left.extend(leaving.into_iter().map(|index| (index, ms - packets[index].0)));
+            if left.len() == packets.len() {
+                break;
             }
         }
-        polls
+        left
     }
 
-    fn burst(packets: usize, round_trip_ms: u64) -> Vec<Poll> {
-        polls(|ms| if ms == 0 { packets } else { 0 }, round_trip_ms, 1)
-    }
-
-    #[test]
-    fn a_burst_is_spread_over_more_time_as_the_rtt_grows() {
-        let takes = |packets, round_trip_ms| burst(packets, round_trip_ms).iter().filter(|poll| poll.waiting > 0).count();
-        let ms = [0, 1, 4, 10, 50, 200].map(|round_trip_ms| takes(20, round_trip_ms));
-        assert_eq!(ms, [0, 3, 3, 4, 8, 8]);
-        assert_eq!(takes(1_000, 0), 0);
-        assert_eq!(takes(200, 50), 16);
-        assert_eq!(takes(5, 50), 0, "five packets are sent at once");
+    fn longest_delay(packets: &[Packet], round_trip_ms: u64) -> Option<u64> {
+        departures(packets, round_trip_ms).into_iter().map(|(_, delay)| delay).max()
     }
 
     #[test]
-    fn the_faster_a_transfer_is_the_less_its_bursts_are_delayed() {
-        // How long the last burst is held, in milliseconds, if a burst of `packets` arrives every 10 ms.
-        let held_ms = |packets| {
-            let polls = polls(|ms| if ms % 10 == 0 { packets } else { 0 }, 50, 1);
-            polls.iter().rev().take(10).filter(|poll| poll.waiting > 0).count()
-        };
-        assert!(held_ms(70) >= 8, "a CUBIC sender at 70 Mbit/s: {} ms", held_ms(70));
-        assert!(held_ms(120) <= 3, "a BBR sender at 120 Mbit/s: {} ms", held_ms(120));
-        assert_eq!(held_ms(240), 0);
-    }
-
-    #[test]
-    fn a_window_that_is_sent_again_after_a_loss_is_held_for_at_most_3_ms() {
-        // A BBR sender at 110 Mbit/s: 2,400 packets at 30 a millisecond, and then a pause until the loss is repaired.
-        let polls = polls(|ms| if ms % 200 < 80 { 30 } else { 0 }, 50, 1);
-        let longest_queue = polls[1_000..].iter().map(|poll| poll.waiting).max();
-        assert!(longest_queue <= Some(3 * 30), "{longest_queue:?}");
-    }
-
-    #[test]
-    fn a_fast_transfer_is_still_paced_at_a_short_rtt() {
-        let largest_write = |round_trip_ms| {
-            let polls = polls(|ms| if ms % 4 == 0 { 60 } else { 0 }, round_trip_ms, 1);
-            polls[1_000..].iter().map(|poll| poll.sent).max()
-        };
-        assert!(largest_write(6) < Some(24), "{:?}", largest_write(6));
-        assert_eq!(largest_write(50), Some(60));
-    }
-
-    #[test]
-    fn steady_traffic_leaves_no_queue_and_at_most_20_ms_if_the_writer_is_late() {
-        for (each_ms, round_trip_ms) in [(4, 50), (20, 50), (100, 1), (100, 5), (100, 200)] {
-            let waiting = |every| polls(|_| each_ms, round_trip_ms, every).last().map(|poll| poll.waiting);
-            assert_eq!(waiting(1), Some(0), "{each_ms} at {round_trip_ms} ms");
-            assert!(waiting(2) <= Some(20 * each_ms), "{each_ms} at {round_trip_ms} ms: {:?}", waiting(2));
+    fn a_burst_is_spread_evenly_over_half_the_rtt() {
+        for (round_trip_ms, spread_ms) in [(10, 5), (20, 10), (50, 23), (200, 23)] {
+            let left = departures(&[(0, 1, 96); 60], round_trip_ms);
+            let longest = left.last().map_or(0, |(_, delay)| *delay);
+            assert!((spread_ms - 2..=spread_ms + 1).contains(&longest), "{longest} ms at {round_trip_ms} ms");
+            let most_at_once = left.chunk_by(|one, other| one.1 == other.1).map(|at_once| at_once.len() as u64).max();
+            assert!(most_at_once <= Some(2 * 60 / spread_ms), "{most_at_once:?} at {round_trip_ms} ms");
         }
     }
 
     #[test]
-    fn packets_sent_without_pacing_do_not_delay_later_ones() {
-        let (mut pacer, now) = (Pacer::default(), Instant::now());
-        pacer.allows(1.0, RTT_MIN, now);
-        pacer.allows(1e6, Duration::ZERO, now);
-        pacer.sent(1e6);
-        assert!(pacer.allows(1.0, RTT_MIN, now) >= 1.0);
+    fn sparse_packets_are_never_delayed() {
+        // Fifty calls with two packets every 20 ms, beside the ACKs of a transfer.
+        let calls = |ms| (2..52).flat_map(move |flow| [(ms, flow, 96); 2]);
+        let packets =
+            Vec::from_iter((0..50).flat_map(|round| [(20 * round, 1, 96); 40].into_iter().chain(calls(20 * round + 1))));
+        let (acks, others): (Vec<_>, Vec<_>) =
+            departures(&packets, 50).into_iter().partition(|(index, _)| packets[*index].1 == 1);
+        assert!(acks.iter().any(|(_, delay)| *delay > 10) && others.iter().all(|(_, delay)| *delay == 0));
+    }
+
+    #[test]
+    fn a_ping_passes_the_acks_of_its_sender_but_an_ack_with_a_sack_block_does_not() {
+        for (ack, longer, passes) in [(96, 112, false), (96, 128, true), (112, 128, false), (112, 144, true)] {
+            let packets = [&[(0, 1, ack); 40][..], &[(1, 1, longer)]].concat();
+            assert_eq!(departures(&packets, 50).contains(&(40, 0)), passes, "{longer} after {ack}");
+        }
+    }
+
+    #[test]
+    fn steady_acks_are_not_delayed() {
+        for (each_ms, round_trip_ms) in [(1, 10), (4, 50), (20, 50), (100, 200)] {
+            let packets = Vec::from_iter((0..3_000).flat_map(|ms| vec![(ms, 1, 96); each_ms]));
+            let left = departures(&packets, round_trip_ms);
+            assert!(left.iter().rev().take(500 * each_ms).all(|(_, delay)| *delay == 0), "{each_ms} at {round_trip_ms} ms");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn acks_keep_their_order_and_a_flood_waits_at_most_25_ms(
+            bursts in prop::collection::vec((0..30u64, 0..3u64, 96..=112usize, 1..400usize), 1..30),
+            round_trip_ms in 0..300u64,
+        ) {
+            let (mut packets, mut ms) = (Vec::new(), 0);
+            for (gap, flow, len, count) in bursts {
+                ms += gap;
+                packets.extend(vec![(ms, flow, len); count]);
+            }
+            prop_assert!(longest_delay(&packets, round_trip_ms) <= Some(23));
+            let left = departures(&packets, round_trip_ms);
+            for flow in 0..3 {
+                prop_assert!(left.iter().map(|(index, _)| index).filter(|index| packets[**index].1 == flow).is_sorted());
+            }
+        }
     }
 }

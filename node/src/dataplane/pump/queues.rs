@@ -21,7 +21,7 @@ use causeway_proto::packet::{Class, RoutedPacket};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{buffers, wake};
+use super::{buffers, pacer, wake};
 use crate::dataplane::forward::accounting::{Accounting, Leaving, Neighbour};
 use crate::dataplane::forward::{DropCounts, DropReason, PacketForwarder, Verdict};
 pub(crate) use crate::dataplane::limits::config::CLIENT_QUEUE_BYTES;
@@ -242,6 +242,7 @@ impl<C, P: Parcel> Outbox<C, P> {
     pub fn finish(&self) {
         let mut queues = self.queues.lock();
         (queues.finishing, queues.paused) = (true, false);
+        queues.release(usize::MAX);
         self.wake(&mut queues);
     }
 
@@ -280,7 +281,7 @@ impl<C, P: Parcel> Outbox<C, P> {
 
     /// Sends packets as they arrive, whatever the RTT.
     pub(crate) fn disable_pacing(&self) {
-        self.queues.lock().pacer.disable();
+        self.queues.lock().is_pacing_disabled = true;
     }
 
     /// Takes the RTT of a ping through a proxy, where the socket's RTT covers only part of the path.
@@ -294,11 +295,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         self.round_trip(&self.queues.lock())
     }
 
-    /// The RTT to pace for. A finishing connection is flushed without pacing.
     fn round_trip(&self, queues: &Queues<C, P>) -> Duration {
-        if queues.finishing {
-            return Duration::ZERO;
-        }
         queues.proxied_round_trip.unwrap_or_else(|| Duration::from_micros(self.round_trip_us.load(Ordering::Relaxed).into()))
     }
 
@@ -346,7 +343,8 @@ impl<C, P: Parcel> Outbox<C, P> {
         }
         batch.pong = queues.pong.take();
         queues.pop_control(BATCH_CONTROL, batch);
-        let held = queues.held;
+        let (held, round_trip, mut dropped) = (queues.held, self.round_trip(queues), Leaving::default());
+        queues.release_due(round_trip);
         let max_bytes = match queues.bytes {
             _ if queues.paused => 0,
             // A small remainder is not worth a write of its own.
@@ -356,15 +354,13 @@ impl<C, P: Parcel> Outbox<C, P> {
         // Liveness packets go first, but leave a quarter of the batch to queued data.
         let first_share = if queues.data.is_empty() { max_bytes } else { max_bytes / 4 * 3 };
         let taken = queues.pop_liveness(first_share, batch);
-        queues.paces = false;
-        let (round_trip, mut dropped) = (self.round_trip(queues), Leaving::default());
         queues.pop_data(max_bytes.saturating_sub(taken), round_trip, batch, &mut dropped);
         let freed = held - queues.held;
         let waited = batch.waited.take();
         queues.last_wait = waited.unwrap_or(queues.last_wait);
-        batch.paces = queues.paces;
+        batch.paces = queues.paced() > 0;
         queues.writer_sleeps = batch.is_empty();
-        if queues.writer_sleeps && !queues.paces {
+        if queues.writer_sleeps && !batch.paces {
             queues.control.shrink_to(IDLE_CAPACITY);
             queues.liveness.shrink_to(0);
             queues.data.shrink_to(IDLE_CAPACITY);
@@ -398,6 +394,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         if std::mem::replace(&mut queues.closed, true) {
             return;
         }
+        queues.release(usize::MAX);
         let mut dropped = Leaving::default();
         queues.liveness.iter().chain(queues.data.iter()).for_each(|waiting| dropped.add(waiting.packet.payload()));
         self.shared.accounting.dropped_from_queue(DropReason::GoneDisconnected, dropped);
@@ -418,11 +415,12 @@ impl<C, P: Parcel> Outbox<C, P> {
         let fits = loop {
             let (len, max) = match class {
                 Class::Liveness => (queues.liveness.len(), self.limits.liveness),
-                Class::Data => (queues.data.len(), self.limits.data),
+                Class::Data => (queues.data.len() + queues.paced(), self.limits.data),
             };
             if len < max && queues.bytes + cost <= cap {
                 break true;
             }
+            queues.release(usize::MAX);
             // A queue at its packet limit drops its own. At the byte limit, the largest flow of either queue does.
             let mut is_liveness_larger =
                 || queues.liveness.largest().unwrap_or_default().0 > queues.data.largest().unwrap_or_default().0;
@@ -463,7 +461,6 @@ impl<C, P: Parcel> Outbox<C, P> {
     fn fills(&self, queues: &Queues<C, P>) -> bool {
         (queues.data.len() >= self.limits.turn || 4 * queues.bytes >= 3 * self.limits.bytes)
             && !queues.paused
-            && !queues.paces
             && !self.blocked.load(Ordering::Relaxed)
     }
 
@@ -476,6 +473,7 @@ impl<C, P: Parcel> Outbox<C, P> {
             return Verdict::NotHere(packet);
         }
         let (class, since, mut queued) = (packet.payload().class(), wake::now(), 0);
+        let paces = !queues.is_pacing_disabled && self.round_trip(queues) >= pacer::RTT_MIN;
         // All threads share the budget, so a burst that stays uncopied is charged in one step.
         let burst_cost = (1 + tail.len()).min(UNCOPIED_MAX.saturating_sub(queues.uncopied)) * Waiting::uncopied_cost(&packet);
         let mut prepaid = if burst_cost > 0 && self.shared.budget.take_spare(burst_cost) { burst_cost } else { 0 };
@@ -486,7 +484,7 @@ impl<C, P: Parcel> Outbox<C, P> {
             let Some(copied) = self.hold(queues, &mut packet, &mut prepaid) else {
                 break self.refuse(DropReason::QueueMemory, &packet);
             };
-            queues.push_back(Waiting { packet, copied, since }, tail.len());
+            queues.push_back(Waiting { packet, copied, since }, tail.len(), paces);
             queued += 1;
             if self.fills(queues) {
                 wake::queue_fills();
@@ -499,7 +497,7 @@ impl<C, P: Parcel> Outbox<C, P> {
             self.shared.budget.give_back(prepaid);
         }
         self.shared.accounting.queued(queued);
-        if queued > 0 && !(class == Class::Data && queues.paces) {
+        if queued > 0 {
             self.wake(queues);
         }
         verdict

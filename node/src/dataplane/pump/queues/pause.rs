@@ -21,6 +21,7 @@ impl<C, P: Parcel> Outbox<C, P> {
     pub(crate) fn take_back(&self) -> Vec<P> {
         let mut queues = self.queues.lock();
         queues.paused = false;
+        queues.release(usize::MAX);
         let held = queues.held;
         let mut packets = Vec::with_capacity(queues.liveness.len() + queues.data.len());
         while let Some(waiting) = queues.liveness.pop_any().or_else(|| queues.data.pop_any()) {

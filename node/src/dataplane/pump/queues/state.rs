@@ -10,9 +10,9 @@ use super::flows::Flows;
 use super::waiting::{Parcel, Waiting};
 use super::{Batch, UNCOPIED_MAX};
 use crate::dataplane::forward::accounting::Leaving;
-use crate::dataplane::pump::pacer::Pacer;
+use crate::dataplane::pump::pacer::{self, Arrival, Pacer};
 use crate::dataplane::pump::wake;
-use crate::dataplane::pump::wireguard::is_bulk;
+use crate::dataplane::pump::wireguard::{is_bulk, is_tunnel_data};
 
 /// The peers whose departure is yet to be written, and how to make a frame for one.
 pub(super) struct Departures<C> {
@@ -32,13 +32,13 @@ pub(super) struct Queues<C, P> {
     pub(super) held: usize,
     /// How many of their packets are slices of read chunks.
     pub(super) uncopied: usize,
-    pub(super) pacer: Pacer,
+    /// Holds acknowledgements before they join `data`. Allocated for the first that a distant client gets.
+    pacer: Option<Box<Pacer<Waiting<P>>>>,
+    pub(super) is_pacing_disabled: bool,
     /// How long the first data packet of the last batch had waited.
     pub(super) last_wait: Duration,
     pub(super) control_max: usize,
     pub(super) writer_sleeps: bool,
-    /// The pacer is holding packets back, and the writer has set a timer for them.
-    pub(super) paces: bool,
     pub(super) drops_next_bulk: bool,
     /// The shortest RTT of a ping, if the client is behind a proxy.
     pub(super) proxied_round_trip: Option<Duration>,
@@ -59,11 +59,11 @@ impl<C, P: Parcel> Queues<C, P> {
             bytes: 0,
             held: 0,
             uncopied: 0,
-            pacer: Pacer::default(),
+            pacer: None,
+            is_pacing_disabled: false,
             last_wait: Duration::ZERO,
             control_max,
             writer_sleeps: false,
-            paces: false,
             drops_next_bulk: false,
             proxied_round_trip: None,
             paused: false,
@@ -72,13 +72,43 @@ impl<C, P: Parcel> Queues<C, P> {
         }
     }
 
-    pub(super) fn push_back(&mut self, waiting: Waiting<P>, tail_len: usize) {
+    /// `paces` says whether an acknowledgement may be held.
+    pub(super) fn push_back(&mut self, waiting: Waiting<P>, tail_len: usize, paces: bool) {
         self.bytes += waiting.cost();
         self.held += waiting.held();
         self.uncopied += usize::from(!waiting.copied);
-        match waiting.packet.payload().class() {
+        let payload = waiting.packet.payload();
+        match payload.class() {
             Class::Liveness => self.liveness.push(waiting, tail_len),
+            Class::Data if paces && pacer::is_small(payload.len()) && is_tunnel_data(payload) => {
+                let arrival = Arrival { flow: waiting.packet.flow(), len: payload.len(), at: waiting.since };
+                if let Some(passing) = self.pacer.get_or_insert_default().offer(arrival, waiting) {
+                    self.data.push(passing, 0);
+                }
+            }
             Class::Data => self.data.push(waiting, tail_len),
+        }
+    }
+
+    /// How many acknowledgements the pacer holds.
+    pub(super) fn paced(&self) -> usize {
+        self.pacer.as_ref().map_or(0, |pacer| pacer.len())
+    }
+
+    /// Moves the acknowledgements that are due to the data queue, so that they never overtake a packet.
+    pub(super) fn release_due(&mut self, round_trip: Duration) {
+        if let Some(pacer) = &mut self.pacer {
+            let due = pacer.due(round_trip, wake::clock());
+            self.release(due);
+        }
+    }
+
+    /// Moves the oldest `count` acknowledgements to the data queue. CoDel does not count the time for which they were held.
+    pub(super) fn release(&mut self, count: usize) {
+        let Some(pacer) = self.pacer.as_mut().filter(|_| count > 0) else { return };
+        let since = wake::now();
+        for waiting in std::iter::from_fn(|| pacer.take()).take(count) {
+            self.data.push(Waiting { since, ..waiting }, 0);
         }
     }
 
@@ -110,17 +140,15 @@ impl<C, P: Parcel> Queues<C, P> {
         taken
     }
 
-    /// As [`Self::pop_liveness`] for data packets, as far as the pacer allows. Adds those that it drops to `dropped`.
+    /// As [`Self::pop_liveness`] for data packets. Adds those that it drops to `dropped`.
     pub(super) fn pop_data(&mut self, budget: usize, round_trip: Duration, batch: &mut Batch<C, P>, dropped: &mut Leaving) {
         if self.data.is_empty() || budget == 0 {
             return;
         }
         let now = wake::clock();
-        let allowed = self.pacer.allows(self.data.len() as f64, round_trip, now);
-        let (mut taken, mut used) = (0, 0.0);
+        let mut taken = 0;
         batch.packets.reserve(self.data.len().min(UNCOPIED_MAX));
         while taken < budget
-            && used < allowed
             && let Some((waiting, drops)) = self.data.pop(round_trip, now)
         {
             self.left(&waiting);
@@ -130,10 +158,7 @@ impl<C, P: Parcel> Queues<C, P> {
                 continue;
             }
             batch.waited.get_or_insert_with(|| now.saturating_duration_since(waiting.since));
-            used += 1.0;
             taken += batch.add(waiting);
         }
-        self.pacer.sent(used);
-        self.paces = used >= allowed && !self.data.is_empty();
     }
 }

@@ -423,29 +423,72 @@ fn flows_take_turns_and_a_full_lane_drops_from_the_one_that_fills_it() {
     );
 }
 
-#[test]
-fn packets_for_a_distant_client_are_spread_and_no_others() {
-    let (outbox, shared) = outbox(QueueLimits::CLIENT);
-    let fill = |outbox: &Outbox<u32, ClientPacket>| {
-        for tag in 0..100 {
-            assert_eq!(push(outbox, &shared, packet(Class::Data, tag, 1_300)), Verdict::Queued);
+/// A WireGuard packet whose fifth byte is `tag`.
+fn tunnelled(tag: u8, len: usize) -> ClientPacket {
+    let payload = [&[4, 0, 0, 0], &vec![tag; len - 4][..]].concat();
+    ClientPacket { payload: Payload::of_class(payload.into(), Class::Data), ..packet(Class::Data, 0, 0) }
+}
+
+/// Queues 100 acknowledgements, each followed by a packet of data, and returns how many of each the writer gets at once.
+fn pop_acks_and_data(outbox: &Outbox<u32, ClientPacket>, shared: &PumpShared) -> (usize, usize) {
+    for packet in (0..100).flat_map(|tag| [tunnelled(tag, 96), tunnelled(tag, 1_312)]) {
+        assert_eq!(push(outbox, shared, packet), Verdict::Queued);
+    }
+    let batch = pop(outbox, usize::MAX);
+    let acks = batch.packets.iter().filter(|packet| packet.payload.len() == 96).count();
+    assert_eq!(batch.paces, acks < 100);
+    (acks, batch.packets.len() - acks)
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_acknowledgements_for_a_distant_client_are_held() {
+    let at_once = |to, round_trip, is_enabled: bool| {
+        let shared = PumpShared::new();
+        let outbox = Outbox::new(QueueLimits::CLIENT, to, shared.clone());
+        outbox.set_round_trip(round_trip);
+        if !is_enabled {
+            outbox.disable_pacing();
         }
-        assert_eq!(push(outbox, &shared, packet(Class::Liveness, 200, 100)), Verdict::Queued);
-        let batch = pop(outbox, usize::MAX);
-        (batch.packets.len(), batch.packets[0].payload[0], batch.paces)
+        pop_acks_and_data(&outbox, &shared)
     };
-    assert_eq!(fill(&outbox), (101, 200, false));
-    outbox.set_round_trip(Duration::from_millis(50));
-    let (first, liveness, paces) = fill(&outbox);
-    assert!(first < 20 && liveness == 200 && paces, "{first} packets");
-    assert!(pop(&outbox, usize::MAX).packets.len() < 20);
+    let far = Duration::from_millis(50);
+    assert!(matches!(at_once(Neighbour::Client, far, true), (2..=8, 100)));
+    assert_eq!(at_once(Neighbour::Client, pacer::RTT_MIN / 2, true), (100, 100));
+    assert_eq!(at_once(Neighbour::Client, far, false), (100, 100));
+    assert_eq!(at_once(Neighbour::Node, far, true), (100, 100), "the next node spreads them");
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_acknowledgements_are_flushed_taken_back_or_counted_as_dropped() {
+    let holding = || {
+        let (outbox, shared) = outbox(QueueLimits::CLIENT);
+        outbox.set_round_trip(Duration::from_millis(50));
+        let (acks, _) = pop_acks_and_data(&outbox, &shared);
+        (outbox, shared, 100 - acks)
+    };
+    let (outbox, _, held) = holding();
     outbox.finish();
-    assert!(pop(&outbox, usize::MAX).packets.len() > 60, "a finishing connection is not paced");
-    let node: Outbox<u32, ClientPacket> = Outbox::new(QueueLimits::LINK, Neighbour::Node, shared.clone());
-    node.set_round_trip(Duration::from_millis(50));
-    assert_eq!(fill(&node), (101, 200, false), "the next node spreads them");
-    let unpaced: Outbox<u32, ClientPacket> = Outbox::new(QueueLimits::CLIENT, Neighbour::Client, shared.clone());
-    unpaced.set_round_trip(Duration::from_millis(50));
-    unpaced.disable_pacing();
-    assert_eq!(fill(&unpaced), (101, 200, false));
+    assert_eq!(pop(&outbox, usize::MAX).packets.len(), held);
+    let (outbox, shared, held) = holding();
+    assert_eq!((outbox.take_back().len(), shared.budget.used()), (held, 0));
+    let (outbox, shared, held) = holding();
+    outbox.close();
+    assert_eq!((shared.accounting.totals().dropped_for(DropReason::GoneDisconnected), shared.budget.used()), (held as u64, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_small_packets_loses_nothing_to_pacing() {
+    let (outbox, shared) = outbox(QueueLimits::CLIENT);
+    outbox.set_round_trip(Duration::from_millis(50));
+    let (mut sent, mut received) = (Vec::new(), Vec::new());
+    for ms in 0..3_025 {
+        // A burst of 1,000 every 20 ms.
+        for tag in (0..250).cycle().take(if ms % 20 == 0 && ms < 3_000 { 1_000 } else { 0 }) {
+            assert_eq!(push(&outbox, &shared, tunnelled(tag, 96)), Verdict::Queued);
+            sent.push(tag);
+        }
+        received.extend(pop(&outbox, usize::MAX).packets.iter().map(|packet| packet.payload[4]));
+        tokio::time::advance(Duration::from_millis(1)).await;
+    }
+    assert!(received == sent, "{} of {} arrived", received.len(), sent.len());
 }
