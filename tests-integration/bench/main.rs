@@ -108,6 +108,7 @@ async fn main() -> anyhow::Result<()> {
     // The subcommands that this program runs as its own child processes.
     match &arguments[..] {
         [first, rest @ ..] if first == "bulk" => return distance::bulk(rest).await,
+        [first, rest @ ..] if first == "replies" => return distance::replies(rest).await,
         [first, rest @ ..] if first == "crowd" => return storm::crowd(rest).await,
         [first, ca_file] if first == "pump" => return forward::pump(ca_file.as_ref()),
         [first] if first == "plain" => return quicpipe::plain(),

@@ -89,7 +89,7 @@ async fn count(mut stream: TcpStream, measured: Duration) -> anyhow::Result<(u64
 /// Prints the median RTT of a ping before the transfer, and the median and p95 during it, in milliseconds.
 async fn send(address: IpAddr, flows: usize, measured: Duration, congestion: &str) -> anyhow::Result<()> {
     let to = SocketAddr::new(address, PORT);
-    let socket = UdpSocket::bind("0.0.0.0:0").await?;
+    let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
     socket.connect(to).await?;
     let epoch = Instant::now();
     let mut idle = Vec::new();
@@ -99,7 +99,7 @@ async fn send(address: IpAddr, flows: usize, measured: Duration, congestion: &st
     }
     let mut transfers = JoinSet::new();
     for _ in 0..flows {
-        let socket = TcpSocket::new_v4()?;
+        let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         // Before it connects: what a machine's default has begun, such as the pacing of BBR, stays with the connection.
         SockRef::from(&socket).set_tcp_congestion(congestion.as_bytes())?;
         let stream = timeout(CONNECT_TIMEOUT, socket.connect(to)).await.context("cannot reach the other host")??.into_std()?;

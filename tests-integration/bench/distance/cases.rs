@@ -33,6 +33,12 @@ pub(super) enum Condition {
     Proxy,
     /// The node has spent its egress budget.
     SpentBudget,
+    /// The transfer uses IPv6 inside the tunnel.
+    Ipv6,
+    /// A second transfer runs in the opposite direction.
+    BothWays,
+    /// Requests and their replies take the place of the transfer.
+    Replies,
 }
 
 impl Case {
@@ -87,13 +93,27 @@ pub(super) const TABLE: &[Case] = &[
     Case { name: "50 ms, 5 up, uneven", mbit: [5, 50], ..UNEVEN },
 ];
 
+const ASKING: Case = Case { condition: Some(Condition::Replies), ..PLAIN };
+
+/// The group `replies`.
+pub(super) const REPLY_TABLE: &[Case] = &[
+    Case { name: "replies, 1 ms", round_trip_ms: [1; 2], ..ASKING },
+    Case { name: "replies, 5 ms", round_trip_ms: [5; 2], ..ASKING },
+    Case { name: "replies, 10 ms", round_trip_ms: [10; 2], ..ASKING },
+    Case { name: "replies, 25 ms", round_trip_ms: [25; 2], ..ASKING },
+    Case { name: "replies, 100 ms", round_trip_ms: [100; 2], ..ASKING },
+];
+
 /// Measured only when named.
 pub(super) const OTHERS: &[Case] = &[
     Case { name: "0 ms", round_trip_ms: [0; 2], ..PLAIN },
     Case { name: "5 ms", round_trip_ms: [5; 2], ..PLAIN },
+    Case { name: "10 ms", round_trip_ms: [10; 2], ..PLAIN },
     Case { name: "20 ms", round_trip_ms: [20; 2], ..PLAIN },
     Case { name: "50 ms, own core", condition: Some(Condition::OwnCore), ..PLAIN },
     Case { name: "50 ms, stalls", condition: Some(Condition::Stalls), ..PLAIN },
+    Case { name: "50 ms, IPv6", condition: Some(Condition::Ipv6), ..PLAIN },
+    Case { name: "50 ms, both ways", condition: Some(Condition::BothWays), ..PLAIN },
     Case { name: "100 ms", round_trip_ms: [100; 2], ..PLAIN },
     Case { name: "200 ms", round_trip_ms: [200; 2], ..PLAIN },
     Case { name: "20 + 60 ms", round_trip_ms: [20, 60], ..PLAIN },

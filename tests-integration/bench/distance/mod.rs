@@ -7,6 +7,7 @@
 mod bulk;
 mod cases;
 mod queues;
+mod replies;
 mod report;
 mod site;
 
@@ -16,7 +17,8 @@ use anyhow::{Context as _, ensure};
 use causeway_tests_integration::programs::Programs;
 
 pub(crate) use bulk::run as bulk;
-use cases::{Case, OTHERS, TABLE};
+use cases::{Case, Condition, OTHERS, REPLY_TABLE, TABLE};
+pub(crate) use replies::run as replies;
 use site::{Figures, Relay, Site};
 
 /// Measures the case called `only`, or the table; with the `chosen` relays, or a node and derper.
@@ -37,13 +39,16 @@ pub(crate) fn run(
     } else {
         relays.retain(|relay| chosen.iter().any(|name| name == relay.name()));
     }
-    let all = TABLE.iter().chain(OTHERS);
-    let cases: Vec<_> =
-        if only.is_some() { all.clone().filter(|case| only == Some(case.name)).collect() } else { TABLE.iter().collect() };
-    ensure!(!cases.is_empty(), "--case wants one of {:?}", all.map(|case| case.name).collect::<Vec<_>>());
+    let all = TABLE.iter().chain(REPLY_TABLE).chain(OTHERS);
+    let cases: Vec<_> = match only {
+        None => TABLE.iter().collect(),
+        Some("replies") => REPLY_TABLE.iter().collect(),
+        Some(name) => all.clone().filter(|case| case.name == name).collect(),
+    };
+    ensure!(!cases.is_empty(), "--case wants `replies`, or one of {:?}", all.map(|case| case.name).collect::<Vec<_>>());
 
     let site = Site::new(haproxy)?;
-    let mut rows = Vec::new();
+    let (mut rows, has_replies) = (Vec::new(), cases[0].has(Condition::Replies));
     for case in cases {
         println!("\ndistance: {}", case.name);
         let measured = compare(&site, case, &relays, rounds)?;
@@ -51,11 +56,16 @@ pub(crate) fn run(
             report::print_runs(relay.name(), runs);
         }
         if let [first, between @ .., last] = &measured[..] {
-            rows.push(report::table_row(case.name, first, between, last));
+            rows.push(if has_replies {
+                report::replies_row(case.name, first, last)
+            } else {
+                report::table_row(case.name, first, between, last)
+            });
         }
     }
     if let [first, between @ .., last] = &relays.iter().map(Relay::name).collect::<Vec<_>>()[..] {
-        println!("\nMedians of {rounds} runs\n\n{}\n{}", report::table_header(first, between, last), rows.join("\n"));
+        let header = if has_replies { report::replies_header(first, last) } else { report::table_header(first, between, last) };
+        println!("\nMedians of {rounds} runs\n\n{header}\n{}", rows.join("\n"));
     }
     Ok(())
 }

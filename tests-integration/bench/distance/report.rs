@@ -1,5 +1,6 @@
 //! Prints the runs of each case, and the table that compares the first relay with the last.
 
+use super::replies::REPLIES;
 use super::site::Figures;
 use crate::statistics::median;
 
@@ -9,6 +10,10 @@ fn median_of(runs: &[Figures], field: impl Fn(&Figures) -> f64) -> f64 {
 
 pub(super) fn print_runs(relay: &str, runs: &[Figures]) {
     for run in runs {
+        if !run.replies_ms.is_empty() {
+            println!("  {relay:8} {:.1?} ms", run.replies_ms);
+            continue;
+        }
         let [sender, at_relay] = run.queues;
         let other = run.other_mbit.map(|mbit| format!(" beside {mbit:.2}")).unwrap_or_default();
         println!(
@@ -48,4 +53,14 @@ pub(super) fn table_row(case: &str, first: &[Figures], between: &[Vec<Figures>],
     cells.extend(between.iter().map(|runs| format!("{:.1}", median_of(runs, |run| run.mbit))));
     cells.push(format!("{cpu:.0} %"));
     format!("| {} |", cells.join(" | "))
+}
+
+pub(super) fn replies_header(first: &str, last: &str) -> String {
+    format!("| {first} / {last}, ms | {} |\n|{}", REPLIES.map(|(name, ..)| name).join(" | "), " --- |".repeat(1 + REPLIES.len()))
+}
+
+pub(super) fn replies_row(case: &str, first: &[Figures], last: &[Figures]) -> String {
+    let cell =
+        |index: usize| [first, last].map(|runs| format!("{:.1}", median_of(runs, |run| run.replies_ms[index]))).join(" / ");
+    format!("| {case} | {} |", Vec::from_iter((0..REPLIES.len()).map(cell)).join(" | "))
 }

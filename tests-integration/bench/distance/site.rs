@@ -64,7 +64,7 @@ impl Relay<'_> {
 #[derive(Default)]
 pub(super) struct Figures {
     pub(super) mbit: f64,
-    /// Of the flow outside the tunnel.
+    /// Of the flow outside the tunnel, or in the opposite direction.
     pub(super) other_mbit: Option<f64>,
     /// The longest time for which a flow delivered nothing.
     pub(super) stall_s: f64,
@@ -79,6 +79,8 @@ pub(super) struct Figures {
     pub(super) stolen_s: f64,
     /// Packets that the sender's `tailscaled` dropped from its queue for the relay.
     pub(super) sender_drops: f64,
+    /// The median of each of the [`REPLIES`](super::replies::REPLIES). Empty for a transfer.
+    pub(super) replies_ms: Vec<f64>,
 }
 
 /// The programs, built once.
@@ -184,8 +186,12 @@ impl Site {
             (path, _peer_relay) = ("via peer-relay", Some(client));
         }
         let (sender, receiver) = (join("sender", &hosts[0], servers[0]).await?, join("receiver", &hosts[1], servers[1]).await?);
-        let inner = receiver.until(&["ip", "-4"], "100.").await?;
+        let (family, prefix) = if case.has(Condition::Ipv6) { ("-6", "fd7a:") } else { ("-4", "100.") };
+        let (inner, senders) = (receiver.until(&["ip", family], prefix).await?, sender.until(&["ip", family], prefix).await?);
         sender.until(&["ping", "--c=1", "--until-direct=false", inner.trim()], path).await?;
+        if case.has(Condition::Replies) {
+            return self.ask(&hosts[0], &hosts[1], inner.trim());
+        }
 
         let pid = sender.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("tailscaled has ended")?;
         pin(pid.as_raw_pid().cast_unsigned(), case.has(Condition::OwnCore).then_some(1))?;
@@ -200,7 +206,9 @@ impl Site {
                     (running, scope.spawn(move || queues::watch(host, &filter, &stopped)))
                 });
             let send_other = || self.send(case, &hosts[0], "cubic", hub, &address(1).to_string());
+            let send_back = || self.send(case, &hosts[1], case.congestion[0], &hosts[0], senders.trim());
             let other = case.has(Condition::OtherFlow).then(|| scope.spawn(send_other));
+            let other = other.or_else(|| case.has(Condition::BothWays).then(|| scope.spawn(send_back)));
             let mut figures = self.send(case, &hosts[0], case.congestion[0], &hosts[1], inner.trim())?;
             if let Some(other) = other {
                 figures.other_mbit = Some(other.join().ok().context("the other flow has panicked")??.mbit);
@@ -215,6 +223,16 @@ impl Site {
         let sender_drops =
             metrics.lines().find_map(|line| line.strip_prefix(SENDER_DROPS)).context(SENDER_DROPS)?.trim().parse()?;
         Ok(Figures { sender_drops, ..figures })
+    }
+
+    /// Times the replies from an address of one host to the other. Blocks.
+    fn ask(&self, from: &Host, to: &Host, address: &str) -> anyhow::Result<Figures> {
+        let (mut answer, mut ask) = (to.command(&self.bench), from.command(&self.bench));
+        answer.args(["replies", "answer", address]);
+        ask.args(["replies", "ask", address]);
+        let _answering = Talking::start(answer, "ready")?;
+        let replies_ms = Talking::start(ask, "")?.said().split(' ').map(str::parse).collect::<Result<_, _>>()?;
+        Ok(Figures { replies_ms, ..Figures::default() })
     }
 
     /// Sends from one host to an address of the other. Blocks.
