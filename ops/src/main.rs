@@ -7,6 +7,10 @@ use std::time::Duration;
 use causeway_ops::{Failure, Invocation, invoke};
 use causeway_proto::text::printable;
 
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
