@@ -12,7 +12,6 @@ use crate::client::connection::DEFAULT_TIMEOUT;
 use crate::publish::api::{Api, KEY_VARIABLE, POLICY_IN_FILE, client_id_in};
 use crate::publish::destination::remove_regions;
 use crate::publish::headscale::debug_page::version_page;
-use crate::publish::headscale::local::Config;
 use crate::publish::headscale::manager::supervision::write_placeholder;
 use crate::publish::headscale::output::is_since_0_30;
 use crate::publish::headscale::url::HeadscaleUrl;
@@ -22,14 +21,10 @@ pub(super) const FLAG: &str = "--policy";
 
 const QUESTION: &str = "\
 This Headscale can take the fleet's regions through its policy. That gives fast failover without restarts, and changes nothing
-else in the policy. But if you push the policy from Git or Terraform, each push removes the regions for up to a minute.
+else in the policy. But if you push the policy from Git or Terraform, each push removes the regions for about 10 s, and can
+cut off an idle client until it next sends a packet.
 
 Add the regions to the policy?";
-
-/// Fails if the local Headscale cannot take the map through its policy.
-pub(super) fn check_mode(headscale: &Config) -> Result<(), Failure> {
-    if headscale.has_policy_in_database() { Ok(()) } else { Err(Failure::Usage(POLICY_IN_FILE.to_owned())) }
-}
 
 /// The URL of the Headscale whose policy the operator wants to switch to, if any. Only a new link asks.
 pub(super) async fn choose(link: &mut Link, args: &LinkArgs) -> Result<Option<String>, Failure> {
@@ -62,8 +57,8 @@ pub(super) async fn choose(link: &mut Link, args: &LinkArgs) -> Result<Option<St
     }
     if is_local {
         // A variable may override the file, so with a URL, let the server answer.
-        if !matches!(args.policy, Some(Some(_))) {
-            check_mode(&headscale)?;
+        if !matches!(args.policy, Some(Some(_))) && !headscale.has_policy_in_database() {
+            return Err(Failure::Usage(POLICY_IN_FILE.to_owned()));
         }
         link.publisher.set(CONFIG_VARIABLE, std::path::absolute(&headscale.file).context("--headscale-config")?.display());
     }

@@ -12,14 +12,14 @@ use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use causeway_secret_file::atomic_file;
 use futures::{FutureExt, StreamExt};
 use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
 use self::publishing::Publishing;
-use super::{LinkArgs, PublicRelays, policy};
+use super::{LinkArgs, PublicRelays};
 use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_file};
 use crate::base::output::note;
@@ -150,8 +150,16 @@ fn prepare_policy(args: &LinkArgs, config: &Config, settings: &Settings) -> anyh
     let has_fallback = args.public_relays == Some(PublicRelays::Fallback);
     ensure!(!has_fallback, "a policy cannot hold a fallback: pass --public-relays keep or drop");
     ensure!(config.running.is_since_0_30, "--policy needs Headscale 0.30 or later");
-    policy::check_mode(config).map_err(|failure| anyhow!("{failure}"))?;
+    ensure!(
+        config.has_policy_in_database(),
+        "Headscale reads its policy from a file, which its API cannot change: set `policy.mode: database` and load the policy with \
+         `headscale policy set FILE`, or omit --policy, so that the link restarts Headscale for each new map"
+    );
     make_dirs(settings)?;
+    // At the first start with `--policy`, the policy has no regions yet, so clients need the manager's last map.
+    if settings.copy().exists() && !publishing::policy_key_file(settings).exists() {
+        return Ok(());
+    }
     if settings.drops_public_relays || !config.has_map() {
         supervision::write_placeholder(&settings.copy())
     } else {

@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
@@ -29,8 +30,6 @@ use crate::publish::headscale::url::HeadscaleUrl;
 use crate::publish::sync::{FAILOVER_VARIABLE, MANAGER_VARIABLE};
 
 const KEY_FILE: &str = "api-key";
-/// The credential that may write the policy. While this file exists, the policy may have the fleet's regions.
-const POLICY_KEY_FILE: &str = "policy-key";
 /// Interval between reads of the token's file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
@@ -39,6 +38,11 @@ const KEY_RETRY: Duration = Duration::from_secs(30);
 
 const UNCONFINED: &str = "warning: the process that talks to the fleet can read Headscale's keys and database, because Landlock is \
     not available: it needs Linux 5.13 with that module, and an engine that permits it";
+
+/// Holds the credential that may write the policy. While this file exists, the policy may have the fleet's regions.
+pub(super) fn policy_key_file(settings: &Settings) -> PathBuf {
+    settings.state_file.with_file_name("policy-key")
+}
 
 pub(super) struct Publishing<'a> {
     /// The token argument as it was typed.
@@ -124,11 +128,11 @@ impl<'a> Publishing<'a> {
     /// With `--policy`, provides the credential. Without it, removes the regions of an earlier `--policy`, which would hide the
     /// manager's.
     async fn prepare_policy(&mut self) -> Result<(), Failure> {
-        let (url, file) = (self.local_url.clone(), self.settings.state_file.with_file_name(POLICY_KEY_FILE));
+        let (url, file) = (self.local_url.clone(), policy_key_file(&self.settings));
         if self.publisher.route != Route::File {
             // Wait for the listener first, because a stored credential cannot be tested without it.
             version_page(&url).await.context("Headscale does not answer yet")?;
-            self.provide_key(&url, POLICY_KEY_FILE).await?;
+            self.provide_key(&url, &file).await?;
             return Ok(write_atomically(&file, self.publisher.get(KEY_VARIABLE).unwrap_or_default(), 0o600)?);
         }
         let Ok(key) = input::read_string(&file) else { return Ok(()) };
@@ -174,7 +178,7 @@ impl<'a> Publishing<'a> {
     /// Tries to get an API key for reading machine names, if one is still needed. Returns whether this call got one.
     async fn update_names(&mut self) -> bool {
         let Some(url) = self.pending_names.clone().filter(|_| Instant::now() >= self.next_key_attempt) else { return false };
-        if let Err(error) = self.provide_key(&url, KEY_FILE).await {
+        if let Err(error) = self.provide_key(&url, &self.settings.state_file.with_file_name(KEY_FILE)).await {
             self.key_news.tell(format!("warning: clients have no names yet: {error}; retrying, unless you set {KEY_VARIABLE}"));
             self.next_key_attempt = Instant::now() + KEY_RETRY;
             return false;
@@ -183,13 +187,12 @@ impl<'a> Publishing<'a> {
         true
     }
 
-    /// Loads the credential from `file_name` in the state directory, or creates it there, unless the link has one.
-    async fn provide_key(&mut self, url: &str, file_name: &str) -> Result<(), Failure> {
+    /// Loads the credential from `file`, or creates it there, unless the link has one.
+    async fn provide_key(&mut self, url: &str, file: &Path) -> Result<(), Failure> {
         if self.publisher.get(KEY_VARIABLE).is_some() {
             return Ok(());
         }
-        let file = self.settings.state_file.with_file_name(file_name);
-        if let Ok(key) = input::read_string(&file) {
+        if let Ok(key) = input::read_string(file) {
             self.publisher.set(KEY_VARIABLE, key);
         }
         // Only a rejection counts, because Headscale may still be starting.
@@ -206,7 +209,7 @@ impl<'a> Publishing<'a> {
         };
         let cli = Cli { program: self.program, config: self.settings.config.to_str() };
         if let Some(new) = self.publisher.renew_key(&cli, test).await.inspect_err(|_| self.publisher.unset(KEY_VARIABLE))? {
-            write_atomically(&file, &new, 0o600)?;
+            write_atomically(file, &new, 0o600)?;
         }
         Ok(())
     }
