@@ -13,7 +13,6 @@ use zeroize::Zeroizing;
 
 use super::headscale::url::HeadscaleUrl;
 use crate::base::failure::Failure;
-use crate::base::output::note;
 use crate::base::web;
 use crate::client::token::IN_CONTAINER_VARIABLE;
 
@@ -204,13 +203,12 @@ impl Session<'_> {
         Ok(Policy { text: body, etag: etag.with_context(missing)? })
     }
 
-    pub(crate) async fn validate(&self, text: &str) -> Result<(), Failure> {
+    /// Returns the warnings about a policy that can be saved.
+    pub(crate) async fn validate(&self, text: &str) -> Result<Vec<String>, Failure> {
         let request = self.request(Method::POST, &["acl", "validate"]).header(CONTENT_TYPE, HUJSON).body(text.to_owned());
         // An invalid policy also has status 200.
         let warnings = warnings_in(&self.api.success(self.api.send(request).await?, "validate the policy")?.body);
-        let warnings = warnings.map_err(|why| anyhow!("{} rejects the new policy: {why}", self.api.provider))?;
-        warnings.iter().for_each(|warning| note(&format!("warning from {}: {warning}", self.api.provider)));
-        Ok(())
+        Ok(warnings.map_err(|why| anyhow!("{} rejects the policy, so no new map can be saved: {why}", self.api.provider))?)
     }
 
     /// Replaces `old`. Returns false if the policy has changed since `old` was read.

@@ -86,7 +86,7 @@ impl<'a> ControlServer<'a> {
             Self::Managed { status: Some(status), .. } => status.order_problem.as_deref().map_or(Order::Kept, Order::Shuffled),
             Self::Managed { status: None, .. } => Order::Unknown,
             Self::Unmanaged(_) => {
-                Order::Shuffled("Headscale shuffles each region, unless it is linked with `causeway link --manage`")
+                Order::Shuffled("Headscale shuffles each region, unless it is linked with `causeway link --manage` or `--policy`")
             }
         }
     }

@@ -160,7 +160,9 @@ impl Tailnet<'_> {
                 note(&format!("the {name} has lost relays of the fleet. Add this `derpMap` to its source:\n{fragment}"));
             }
             if new != policy.text {
-                session.validate(&new).await?;
+                for warning in session.validate(&new).await? {
+                    note(&format!("warning from {}: {warning}", self.api.provider));
+                }
                 if !dry_run {
                     if !session.replace(&policy, &new).await? {
                         continue;
@@ -172,6 +174,10 @@ impl Tailnet<'_> {
                         Err(_) => self.observed.invalidate(),
                     }
                 }
+            } else if self.api.provider == Provider::Headscale && !kept.regions.is_empty() {
+                // A saved policy becomes invalid when one of its tests fails, as after a machine was deleted. Report that before
+                // a failover needs a write.
+                session.validate(&new).await?;
             }
             lost_values(&policy.text, &kept).iter().for_each(|loss| note(loss));
             let published = Published::new(name, &policy.text, &new, &kept, dry_run);

@@ -16,8 +16,13 @@ use super::policy::observed::Observed;
 use super::public_regions::PublicRegions;
 use crate::base::failure::Failure;
 
-/// An unchanged policy is read no more often than this, because its API has rate limits.
-const POLICY_RECHECK: Duration = Duration::from_secs(30);
+/// Tailscale's unchanged policy is read no more often than this, because its API has rate limits.
+const TAILSCALE_RECHECK: Duration = Duration::from_secs(30);
+/// Headscale's is read at least this often. A new map may be a failover that clients wait for, so a failed or undone write is
+/// repeated sooner.
+const HEADSCALE_RECHECK: Duration = Duration::from_secs(10);
+const NEW_MAP_RECHECK: Duration = Duration::from_secs(1);
+const NEW_MAP_AGE_MAX: Duration = Duration::from_secs(60);
 
 const FAILOVER_OFF: &str = "its link publishes no failover map: run `causeway link --failover` on the link's machine";
 const NO_FAULT_RESTARTS: &str = "Headscale may not be restarted for faults, so the idle clients of a silent relay wait up to two \
@@ -66,11 +71,13 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// After this time an unchanged map is written again, which restores regions that something else has changed.
-    pub(super) fn recheck_period(&self, interval: Duration) -> Duration {
-        match self.destination {
-            Destination::Headscale(_) => interval,
-            Destination::Policy(_) => interval.max(POLICY_RECHECK),
+    /// After this time a map of this `age` is written again, which restores regions that something else has changed.
+    pub(super) fn recheck_period(&self, interval: Duration, age: Duration) -> Duration {
+        match self.server {
+            ControlServer::Managed { .. } | ControlServer::Unmanaged(_) => interval,
+            ControlServer::Tailscale => interval.max(TAILSCALE_RECHECK),
+            ControlServer::HeadscalePolicy(_) if age < NEW_MAP_AGE_MAX => interval.min(NEW_MAP_RECHECK),
+            ControlServer::HeadscalePolicy(_) => interval.min(HEADSCALE_RECHECK),
         }
     }
 
@@ -132,7 +139,8 @@ impl<'a> Publisher<'a> {
         let obstacle = failure.or(self.server.obstacle()).or(self.failover_obstacle()).or(off).or(self.server.uncovered());
         let obstacle = obstacle.or(self.forbids_fault_restarts.then_some(NO_FAULT_RESTARTS));
         let mut warnings = self.server.warnings().to_vec();
-        warnings.extend(observed.and_then(|observed| observed.warning(SystemTime::now())));
+        // While writes fail, the regions are not restored, and the failure may be why they were lost.
+        warnings.extend(observed.filter(|_| failure.is_none()).and_then(|observed| observed.warning(SystemTime::now())));
         warnings.extend(self.public_regions.as_ref().and_then(|regions| regions.warning(&self.written.map)));
         problems.extend(self.written.conflicts.iter().cloned());
         problems.extend(self.server.problem().map(str::to_owned));

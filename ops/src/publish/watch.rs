@@ -46,6 +46,7 @@ struct Link {
 #[derive(Default)]
 struct Attempt {
     map: Map,
+    planned_at: Option<Instant>,
     repeat_at: Option<Instant>,
     failure: Option<String>,
     /// `map` has been published once, so a failure to publish it again does not affect clients yet.
@@ -197,9 +198,10 @@ impl Link {
         }
         if last.map != plan.map {
             last.map.clone_from(&plan.map);
-            last.is_published = false;
+            (last.planned_at, last.is_published) = (Some(Instant::now()), false);
             self.rechecking.succeeded();
         }
+        let period = publisher.recheck_period(self.interval, last.planned_at.map_or(Duration::ZERO, |at| at.elapsed()));
         match publisher.publish(plan, faults, false).await {
             Ok(published) => {
                 if published.changed || !last.has_ever_succeeded {
@@ -209,7 +211,7 @@ impl Link {
                 last.is_published = true;
                 last.failure = None;
                 self.rechecking.succeeded();
-                last.repeat_at = Some(Instant::now() + publisher.recheck_period(self.interval));
+                last.repeat_at = Some(Instant::now() + period);
             }
             Err(usage @ Failure::Usage(_)) if !last.has_ever_succeeded => return Err(usage),
             Err(failure) => {
@@ -217,7 +219,7 @@ impl Link {
                     self.rechecking.failed("the published map cannot be checked or restored", &failure);
                 }
                 last.failure = Some(retrying(&failure));
-                last.repeat_at = Some(Instant::now() + self.interval);
+                last.repeat_at = Some(Instant::now() + self.interval.min(period));
             }
         }
         Ok(())

@@ -172,7 +172,7 @@ pub(crate) struct Tailnet {
     pub(crate) is_read_only: bool,
     /// Somebody adds this line between the next validation and the write.
     concurrent_edit: Option<&'static str>,
-    rejection: Option<&'static str>,
+    pub(crate) rejection: Option<&'static str>,
 }
 
 impl Tailnet {

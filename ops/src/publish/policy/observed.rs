@@ -50,7 +50,7 @@ impl Observed {
         let at = self.overwritten_at.filter(|at| now.duration_since(*at).unwrap_or_default() < REPORTED_FOR)?;
         Some(format!(
             "at {}, an edit or a push of the policy had removed relays of the fleet. The link restores them, but each \
-             such push takes them from clients for up to a minute. If the policy is kept in Git or Terraform, commit the \
+             such push takes them from clients for up to a minute, and can cut off an idle client until it sends. If the policy is kept in Git or Terraform, commit the \
              `derpMap` fragment from the link's log there",
             humantime::format_rfc3339_seconds(at)
         ))

@@ -107,8 +107,8 @@ impl Order {
         }
         if let Some(error) = &self.page_error {
             return Some(format!(
-                "the served order cannot be verified ({error}): use Headscale 0.27.1 or later, and set `metrics_listen_addr` in \
-                 {file} or run `causeway link --manage --headscale-metrics URL`; a container also needs TS_ALLOW_DEBUG_IP"
+                "the served order cannot be verified ({error}): set `metrics_listen_addr` in {file}, or run `causeway link \
+                 --manage --headscale-metrics URL`. That needs Headscale 0.27.1 or later, and in a container TS_ALLOW_DEBUG_IP"
             ));
         }
         self.is_unpredictable.then(|| {

@@ -38,6 +38,12 @@ fn a_link_writes_only_its_regions_to_the_policy_and_removes_them() -> anyhow::Re
         let policy = api.lock().policy.clone();
         ensure!(policy.starts_with(&POLICY[..POLICY.len() - 2]) && policy.contains("\"901\""), "{policy}");
         server.fra.until("causeway status | tr -s ' '", 0, "headscale policy 127.0.0.1 alive current").await?;
+
+        // The fleet learns that no map can be saved before it needs a new one.
+        api.lock().rejection = Some("test(s) failed");
+        server.fra.until("causeway status -o json | grep no_failover_because", 0, "can be saved: test(s) failed").await?;
+        api.lock().rejection = None;
+        server.fra.until("causeway status -o json | grep -c 'can be saved'", 1, "0").await?;
         hs.stop(linked).await?;
 
         // A rerun keeps the route and the credential.
