@@ -38,10 +38,12 @@ pub const PROBES: [(&str, &str); 2] = [("CAUSEWAYD_PROBER_ENABLED", "true"), ("C
 
 /// Adds a unique loopback address to the arguments unless they have one, so that a stopped node finds its ports still free,
 /// whatever else runs on the machine. A fleet at another address, in a test's namespace, is as open as one on loopback.
-fn at_own_address(arguments: &[String]) -> Vec<String> {
+fn at_own_address(arguments: &[String], programs: &Programs) -> Vec<String> {
     if arguments.iter().any(|argument| argument.starts_with("--bind")) {
         let is_loopback = arguments.iter().any(|argument| argument.trim_start_matches("--bind=").starts_with("127."));
-        let open = (!is_loopback).then(|| "--set=admission.open=true".to_owned());
+        // Release 0.6.0 is open by default, and lacks the setting.
+        let is_released = Programs::released().is_some_and(|released| released.causeway() == programs.causeway());
+        let open = (!is_loopback && !is_released).then(|| "--set=admission.open=true".to_owned());
         return open.into_iter().chain(arguments.iter().cloned()).collect();
     }
     let [a, b, c] = rand::random::<[u8; 3]>();
@@ -105,7 +107,7 @@ impl Cluster {
         let dir = tempfile::Builder::new().prefix("cw").tempdir()?;
         let ready_file = dir.path().join("ready.json");
         let output = std::fs::File::create(dir.path().join("dev.log"))?;
-        let arguments = at_own_address(arguments);
+        let arguments = at_own_address(arguments, &programs);
         let mut dev = Command::new(programs.causeway())
             .arg("dev")
             // Tests enable the protocols that they use.

@@ -189,6 +189,8 @@ impl Site {
         let (family, prefix) = if case.has(Condition::Ipv6) { ("-6", "fd7a:") } else { ("-4", "100.") };
         let (inner, senders) = (receiver.until(&["ip", family], prefix).await?, sender.until(&["ip", family], prefix).await?);
         sender.until(&["ping", "--c=1", "--until-direct=false", inner.trim()], path).await?;
+        // Completes WireGuard's handshake, which takes seconds if both ends begin it at once.
+        sender.until(&["ping", "--c=1", "--tsmp", inner.trim()], "pong").await?;
         if case.has(Condition::Replies) {
             return self.ask(&hosts[0], &hosts[1], inner.trim());
         }
