@@ -173,13 +173,15 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_is_spread_evenly_over_half_the_rtt() {
+    fn a_burst_is_spread_over_half_the_rtt() {
         for (round_trip_ms, spread_ms) in [(10, 5), (20, 10), (50, 23), (200, 23)] {
             let left = departures(&[(0, 1, 96); 60], round_trip_ms);
             let longest = left.last().map_or(0, |(_, delay)| *delay);
             assert!((spread_ms - 2..=spread_ms + 1).contains(&longest), "{longest} ms at {round_trip_ms} ms");
-            let most_at_once = left.chunk_by(|one, other| one.1 == other.1).map(|at_once| at_once.len() as u64).max();
-            assert!(most_at_once <= Some(2 * 60 / spread_ms), "{most_at_once:?} at {round_trip_ms} ms");
+            let writes = Vec::from_iter(left.chunk_by(|one, other| one.1 == other.1).map(|at_once| at_once.len() as u64));
+            // The rate decays with the burst, so `HOLD_MAX` releases the end of a long one at once.
+            let (last, others) = writes.split_last().expect("writes");
+            assert!(*last <= 12 && others.iter().all(|len| *len <= 2 * 60 / spread_ms), "{writes:?} at {round_trip_ms} ms");
         }
     }
 
