@@ -71,12 +71,13 @@ const PLAIN: Case = Case {
 
 const UNEVEN: Case = Case { variation: Variation { percent: 80, period_ms: 100 }, seconds: 60, ..PLAIN };
 
-/// The table in `docs/benchmarks.md`.
+/// The transfers that are measured by default.
 pub(super) const TABLE: &[Case] = &[
     Case { name: "2 ms", round_trip_ms: [2; 2], seconds: 6, ..PLAIN },
     Case { name: "6 ms", round_trip_ms: [6; 2], seconds: 6, ..PLAIN },
     Case { name: "16 ms", round_trip_ms: [16; 2], seconds: 6, ..PLAIN },
     Case { name: "50 ms", ..PLAIN },
+    Case { name: "50 ms, IPv6", condition: Some(Condition::Ipv6), ..PLAIN },
     Case { name: "50 ms, behind a proxy", condition: Some(Condition::Proxy), ..PLAIN },
     Case { name: "50 ms, BBR inside", congestion: ["bbr", "cubic"], ..PLAIN },
     Case { name: "50 ms, BBR inside, 60 s", congestion: ["bbr", "cubic"], seconds: 60, ..PLAIN },
@@ -112,7 +113,6 @@ pub(super) const OTHERS: &[Case] = &[
     Case { name: "20 ms", round_trip_ms: [20; 2], ..PLAIN },
     Case { name: "50 ms, own core", condition: Some(Condition::OwnCore), ..PLAIN },
     Case { name: "50 ms, stalls", condition: Some(Condition::Stalls), ..PLAIN },
-    Case { name: "50 ms, IPv6", condition: Some(Condition::Ipv6), ..PLAIN },
     Case { name: "50 ms, both ways", condition: Some(Condition::BothWays), ..PLAIN },
     Case { name: "100 ms", round_trip_ms: [100; 2], ..PLAIN },
     Case { name: "200 ms", round_trip_ms: [200; 2], ..PLAIN },
