@@ -3,5 +3,4 @@
 pub(crate) mod config;
 pub(crate) mod http_client;
 pub(crate) mod lifecycle;
-pub(crate) mod maps;
 pub(crate) mod telemetry;
