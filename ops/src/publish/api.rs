@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
-use super::headscale::url::HeadscaleUrl;
+use super::headscale_url::HeadscaleUrl;
 use crate::base::failure::Failure;
 use crate::base::web;
 use crate::client::token::IN_CONTAINER_VARIABLE;

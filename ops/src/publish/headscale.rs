@@ -13,7 +13,6 @@ pub(crate) mod manager_status;
 pub(crate) mod output;
 pub(crate) mod running;
 pub(super) mod unmanaged;
-pub(crate) mod url;
 mod versions;
 
 use serde_json::Value;

@@ -12,6 +12,7 @@ mod fault;
 mod feed;
 mod fleet;
 pub(crate) mod headscale;
+pub(crate) mod headscale_url;
 mod job;
 pub(crate) mod map;
 pub(crate) mod names;

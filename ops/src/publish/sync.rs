@@ -14,7 +14,7 @@ use super::control_server::{ControlServer, LocalSettings};
 use super::destination::{Destination, Tailnet};
 use super::feed::Feed;
 use super::headscale::unmanaged::Unmanaged;
-use super::headscale::url::HeadscaleUrl;
+use super::headscale_url::HeadscaleUrl;
 use super::job::Job;
 use super::names::NamePusher;
 use super::policy::observed::Observed;

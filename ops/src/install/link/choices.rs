@@ -21,7 +21,7 @@ use crate::publish::headscale::local::Config;
 use crate::publish::headscale::machines;
 use crate::publish::headscale::manager::link_file;
 use crate::publish::headscale::manager::settings::Settings;
-use crate::publish::headscale::url::HeadscaleUrl;
+use crate::publish::headscale_url::HeadscaleUrl;
 use crate::publish::sync::{CONFIG_VARIABLE, FAILOVER_VARIABLE, METRICS_VARIABLE, NO_FAULT_RESTARTS_VARIABLE};
 
 /// Records `--no-names` among the stored variables. Only `link` reads it.

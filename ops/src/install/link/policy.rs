@@ -14,7 +14,7 @@ use crate::publish::destination::remove_regions;
 use crate::publish::headscale::debug_page::version_page;
 use crate::publish::headscale::manager::supervision::write_placeholder;
 use crate::publish::headscale::output::is_since_0_30;
-use crate::publish::headscale::url::HeadscaleUrl;
+use crate::publish::headscale_url::HeadscaleUrl;
 use crate::publish::sync::{CONFIG_VARIABLE, PUBLIC_MAP_VARIABLE};
 
 pub(super) const FLAG: &str = "--policy";

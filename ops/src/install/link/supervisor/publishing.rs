@@ -26,7 +26,7 @@ use crate::publish::headscale::debug_page::version_page;
 use crate::publish::headscale::local::Config;
 use crate::publish::headscale::machines;
 use crate::publish::headscale::manager::settings::Settings;
-use crate::publish::headscale::url::HeadscaleUrl;
+use crate::publish::headscale_url::HeadscaleUrl;
 use crate::publish::sync::{FAILOVER_VARIABLE, MANAGER_VARIABLE};
 
 const KEY_FILE: &str = "api-key";
