@@ -153,8 +153,8 @@ async fn a_node_with_a_new_port_is_healthy_only_once_the_map_has_it() {
         };
         let node = fleet.try_start(config, addr).await.unwrap();
         eventually("a healthy fleet", async || node.cluster().healthy).await;
-        let state = Arc::clone(&node.handles.status.fleet.consensus.machine().subscribe().borrow().fleet);
-        assert_eq!(state.nodes[&node.id()].relay.as_ref().unwrap().derp_port, derp_port);
+        let stored = node.handles.status.fleet.consensus.machine().read(|state| state.fleet.nodes[&node.id()].clone());
+        assert_eq!(stored.relay.unwrap().derp_port, derp_port);
         addr = Some(node.kill().addr);
     }
 }
