@@ -100,7 +100,7 @@ impl Setup {
         packet(&mut connection).await;
         drop(connection);
         // With a client connected, the node would exit without waiting for the collector.
-        node.until_log(&["connection closed", "client="]).await;
+        node.until_metric("causeway_clients_connections", |connections| connections == 0.0).await;
         node.signal(rustix::process::Signal::TERM);
         assert_eq!(node.ended().await.code(), Some(0));
         let log = node.log();
