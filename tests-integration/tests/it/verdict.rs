@@ -147,6 +147,33 @@ async fn a_single_node_checks_its_own_entry_and_remembers_that_it_passed() -> an
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_restart_of_its_only_prober_does_not_fail_a_node() -> anyhow::Result<()> {
+    let cluster = Cluster::start(2, 1, &[]).await?;
+    let restarts = async {
+        for _ in 0..3 {
+            wait_verdicts(&cluster, &[Verdict::Verified; 2], &[]).await?;
+            cluster.stop("b-1").await?;
+            cluster.start_node("b-1").await?;
+        }
+        wait_verdicts(&cluster, &[Verdict::Verified; 2], &[]).await
+    };
+    let blame = async {
+        loop {
+            let seen = status(&cluster).await?;
+            if seen.nodes.first().is_some_and(|node| node.verdict() == Verdict::Failing) {
+                return anyhow::Ok(seen);
+            }
+        }
+    };
+    wait_verdicts(&cluster, &[Verdict::Verified; 2], &[]).await?;
+    tokio::select! {
+        restarted = restarts => drop(restarted?),
+        seen = blame => anyhow::bail!("{:#?}", seen?.health),
+    }
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_private_ca_only_warns_and_two_closed_ports_fail_both_nodes() -> anyhow::Result<()> {
     let cluster = Cluster::start(2, 1, &["prober.ca_file=\"\"", "prober.interval_seconds=1"]).await?;
     ensure!(wait_verdicts(&cluster, &[Verdict::Unverified; 2], &["certificate_untrusted"; 2]).await?.healthy);

@@ -41,6 +41,9 @@ struct Passed {
     proofs: Vec<String>,
     /// The checks that have passed at these or any earlier addresses.
     ever: BTreeSet<String>,
+    /// The epoch of the process that passed all of `proofs` in the latest probe, or 0 if it failed one.
+    #[serde(default)]
+    epoch: u64,
 }
 
 impl Passed {
@@ -68,8 +71,17 @@ impl Baseline {
         )
     }
 
+    fn passed(&self, node: NodeId, entry: &Node) -> Option<&Passed> {
+        self.nodes.get(&node.0).filter(|passed| passed.addresses == addresses(entry))
+    }
+
     pub(super) fn of(&self, node: NodeId, entry: &Node) -> BTreeSet<Proof> {
-        self.nodes.get(&node.0).filter(|passed| passed.addresses == addresses(entry)).map(Passed::proofs).unwrap_or_default()
+        self.passed(node, entry).map(Passed::proofs).unwrap_or_default()
+    }
+
+    /// The epoch of the process of `node` that has passed its latest probe, or 0.
+    pub(super) fn passing_epoch(&self, node: NodeId, entry: &Node) -> u64 {
+        self.passed(node, entry).map_or(0, |passed| passed.epoch)
     }
 
     /// Marks each failed check of `node` with where it has passed before: at the node's current addresses, at its earlier ones,
@@ -84,22 +96,23 @@ impl Baseline {
         }
     }
 
-    /// Adds what `node` has passed. If that is new, also forgets the nodes that have left, and returns true.
+    /// Adds what the process `epoch` of `node` has passed. If that is new, also forgets the nodes that have left, and returns true.
     pub(super) fn learn(
         &mut self,
-        node: NodeId,
+        (node, epoch): (NodeId, u64),
         entry: &Node,
         passed: &BTreeSet<Proof>,
         is_known: impl Fn(NodeId) -> bool,
     ) -> bool {
         let known = self.of(node, entry);
-        if passed.is_subset(&known) {
+        let epoch = if passed.is_superset(&known) && !passed.is_empty() { epoch } else { 0 };
+        if passed.is_subset(&known) && epoch == self.passing_epoch(node, entry) {
             return false;
         }
         self.nodes.retain(|node, _| is_known(NodeId(*node)));
         let proofs: Vec<String> = known.union(passed).map(|proof| proof.word()).collect();
         let ever = self.nodes.remove(&node.0).into_iter().flat_map(|before| before.ever).chain(proofs.clone()).collect();
-        self.nodes.insert(node.0, Passed { addresses: addresses(entry), proofs, ever });
+        self.nodes.insert(node.0, Passed { addresses: addresses(entry), proofs, ever, epoch });
         true
     }
 
@@ -131,13 +144,18 @@ mod tests {
         let dir = tempfile::tempdir()?;
         let (file, node, proofs) = (dir.path().join(FILE), NodeId(u64::MAX), BTreeSet::from([Proof::Port, Proof::StunIpv6]));
         let mut baseline = Baseline::load(&file);
-        assert!(baseline.learn(node, &Node::default(), &proofs, |_| true));
-        assert!(!baseline.learn(node, &Node::default(), &BTreeSet::from([Proof::Port]), |_| true));
-        baseline.store(&file)?;
+        let fewer = BTreeSet::from([Proof::Port]);
+        for (epoch, passed, is_new, passing) in
+            [(1, &proofs, true, 1), (1, &proofs, false, 1), (2, &proofs, true, 2), (2, &fewer, true, 0), (3, &fewer, false, 0)]
+        {
+            assert_eq!(baseline.learn((node, epoch), &Node::default(), passed, |_| true), is_new);
+            baseline.store(&file)?;
+            assert_eq!(Baseline::load(&file).passing_epoch(node, &Node::default()), passing);
+        }
         assert_eq!(Baseline::load(&file).of(node, &Node { derp_port: 8443, ..Node::default() }), proofs);
         let moved = Node { ipv4: "127.0.0.2".to_owned(), ..Node::default() };
         assert_eq!(Baseline::load(&file).of(node, &moved), BTreeSet::new());
-        assert!(baseline.learn(node, &moved, &BTreeSet::from([Proof::Dns]), |_| true));
+        assert!(baseline.learn((node, 3), &moved, &BTreeSet::from([Proof::Dns]), |_| true));
         let mut outcome =
             Outcome { failed: vec![FailedCheck { proof: Proof::Port.into(), ..Default::default() }], ..Outcome::default() };
         baseline.annotate(NodeId(1), node, &moved, &mut outcome);

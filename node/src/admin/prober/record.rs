@@ -22,7 +22,7 @@ pub(super) struct Record {
     pub(super) reported: Outcome,
     /// The epoch of the process that was probed, or 0 if the outcome is out of date.
     pub(super) epoch: u64,
-    /// The time of the probe, in microseconds since the Unix epoch.
+    /// The time of the probe, in microseconds since the Unix epoch, or 0 before the first.
     pub(super) at_us: u64,
     /// Whether the last probe found a new failure, which is not reported until the next probe confirms it.
     pub(super) is_unconfirmed: bool,
@@ -32,9 +32,10 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// The record for a target that has not been probed yet, but has `passed` these checks in the past.
-    pub(super) fn expecting(passed: BTreeSet<Proof>) -> Self {
-        Self { reported: Outcome { passed, ..Outcome::default() }, ..Self::default() }
+    /// The record for a target that has not been probed yet, but has `passed` these checks in the past. If they were the latest
+    /// result for the process `epoch`, they hold until the first probe, because the prober's restart says nothing about it.
+    pub(super) fn expecting(passed: BTreeSet<Proof>, epoch: u64) -> Self {
+        Self { reported: Outcome { passed, ..Outcome::default() }, epoch, ..Self::default() }
     }
 
     /// Records an outcome. A new failure is reported once the next probe confirms it. A pass is reported at once, unless the

@@ -37,8 +37,8 @@ struct Slot {
 }
 
 impl Schedule {
-    /// Creates the schedule, and publishes which nodes await a probe, so that the fleet does not count as healthy before they
-    /// have been probed.
+    /// Creates the schedule, and publishes which nodes have restarted or failed since their last probe, so that the fleet does
+    /// not count as healthy before they have been probed.
     pub(super) fn new(prober: Arc<Prober>, interval: Duration) -> Self {
         let mut schedule = Self { prober, interval, slots: BTreeMap::new() };
         schedule.plan();
@@ -84,7 +84,10 @@ impl Schedule {
                 Some(Slot { record, target: old, .. }) => {
                     Record { epoch: if old.entry == target.entry { record.epoch } else { 0 }, is_unconfirmed: false, ..record }
                 }
-                None if is_chosen => Record::expecting(self.prober.baseline.borrow().of(target.node, &target.entry)),
+                None if is_chosen => {
+                    let baseline = self.prober.baseline.borrow();
+                    Record::expecting(baseline.of(target.node, &target.entry), baseline.passing_epoch(target.node, &target.entry))
+                }
                 None => continue,
             };
             self.slots.insert(target.node, Slot { target: target.clone(), record, due: Some(Instant::now()) });
@@ -96,7 +99,9 @@ impl Schedule {
     fn record(&mut self, all: &[ProbeTarget], target: &ProbeTarget, outcome: Outcome) {
         let Some(slot) = self.slots.get_mut(&target.node).filter(|slot| slot.target == *target) else { return };
         let is_known = |node| all.iter().any(|known| known.node == node);
-        self.prober.baseline.send_if_modified(|baseline| baseline.learn(target.node, &target.entry, &outcome.passed, is_known));
+        self.prober
+            .baseline
+            .send_if_modified(|baseline| baseline.learn((target.node, target.epoch), &target.entry, &outcome.passed, is_known));
         let regular = self.interval.mul_f64(1.0 - JITTER * rand::random::<f64>());
         let early = slot.record.update(outcome, target.epoch, wall_clock_us());
         slot.due = Some(Instant::now() + early.unwrap_or(regular));
@@ -108,6 +113,7 @@ impl Schedule {
             let peer::FailedCheck { code, detail, .. } = reported.failed.first().cloned().unwrap_or_default();
             // A node's probe of itself is shown only if it probes no other node, as in the health verdict.
             if *epoch == target.epoch
+                && *at_us > 0
                 && target.is_running
                 && target.is_open
                 && (*node != self.prober.status.own() || self.slots.len() == 1)
