@@ -34,9 +34,6 @@ const RATE_MIN: f64 = 333.0;
 /// client overflows its queue.
 const HEADROOM: f64 = 1.1;
 
-/// The time constant, in seconds, with which the burst size decays. It is reset when no ACK is held.
-const BURST_MEMORY: f64 = 0.050;
-
 /// The arrival rate is averaged over four RTTs, which is two of a transfer between two clients, within these bounds in seconds.
 const MEMORY_ROUND_TRIPS: f64 = 4.0;
 const MEMORY_MIN: f64 = 0.04;
@@ -69,7 +66,7 @@ pub(super) struct Pacer<T> {
     passed: f64,
     /// The moving average of arriving ACKs.
     arrival_rate: f64,
-    /// The recent peak of held ACKs.
+    /// The peak of held ACKs since none was held.
     burst: f64,
     /// ACKs that may leave now.
     free: f64,
@@ -120,7 +117,7 @@ impl<T> Pacer<T> {
         let elapsed = self.updated_at.replace(now).map_or(f64::INFINITY, |at| now.saturating_duration_since(at).as_secs_f64());
         let memory = (round_trip.as_secs_f64() * MEMORY_ROUND_TRIPS).clamp(MEMORY_MIN, MEMORY_MAX);
         self.arrival_rate = self.arrival_rate * (-elapsed / memory).exp() + std::mem::take(&mut self.arrived) / memory;
-        self.burst = (self.held.len() as f64).max(self.burst * (-elapsed / BURST_MEMORY).exp());
+        self.burst = self.burst.max(self.held.len() as f64);
         let spread = (round_trip / 2).min(HOLD_MAX).as_secs_f64();
         let rate = (self.burst / spread).max(self.arrival_rate * HEADROOM).max(RATE_MIN);
         self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * CREDIT_INTERVAL)) - std::mem::take(&mut self.passed);
@@ -179,9 +176,7 @@ mod tests {
             let longest = left.last().map_or(0, |(_, delay)| *delay);
             assert!((spread_ms - 2..=spread_ms + 1).contains(&longest), "{longest} ms at {round_trip_ms} ms");
             let writes = Vec::from_iter(left.chunk_by(|one, other| one.1 == other.1).map(|at_once| at_once.len() as u64));
-            // The rate decays with the burst, so `HOLD_MAX` releases the end of a long one at once.
-            let (last, others) = writes.split_last().expect("writes");
-            assert!(*last <= 12 && others.iter().all(|len| *len <= 2 * 60 / spread_ms), "{writes:?} at {round_trip_ms} ms");
+            assert!(writes.iter().all(|len| *len <= 2 * 60 / spread_ms), "{writes:?} at {round_trip_ms} ms");
         }
     }
 

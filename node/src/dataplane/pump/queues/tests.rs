@@ -466,7 +466,9 @@ async fn held_acknowledgements_are_flushed_taken_back_or_counted_as_dropped() {
         let (acks, _) = pop_acks_and_data(&outbox, &shared);
         (outbox, shared, 100 - acks)
     };
-    let (outbox, _, held) = holding();
+    let (outbox, shared, held) = holding();
+    assert_eq!(push(&outbox, &shared, packet(Class::Liveness, 200, 100)), Verdict::Queued);
+    assert_eq!(tags(&pop(&outbox, usize::MAX)), [200], "a liveness packet passes them");
     outbox.finish();
     assert_eq!(pop(&outbox, usize::MAX).packets.len(), held);
     let (outbox, shared, held) = holding();
