@@ -225,13 +225,16 @@ pub(super) async fn release(
 ) -> Result<(), Failure> {
     // Headscale may have been removed.
     let preview = if settings.config.exists() { Some(Edit::unmanaging(settings, restores_public_relays).await?) } else { None };
+    let regains_public_map = restores_public_relays && settings.removed_public_map().is_some();
+    let (has_policy, reads_file) =
+        (link.publisher.route != Route::File, preview.as_ref().is_some_and(|preview| preview.lists(&link.files.map)));
+    // A policy cannot hold the IDs of public regions, so Headscale gets their aliases from the file once more.
+    let keeps_aliases = has_policy && reads_file && !regains_public_map;
     if let Some(preview) = &preview {
         preview.show();
         let has_public_ids = link_file::read(&link.files.map)
             .is_ok_and(|map| map.regions.values().any(|region| region.kind() != RegionKind::Fleet));
-        let regains_public_map = restores_public_relays && settings.removed_public_map().is_some();
-        let loses_fleet = link.publisher.route == Route::File && !preview.lists(&link.files.map);
-        if loses_fleet || has_public_ids && !regains_public_map {
+        if !has_policy && !reads_file || has_public_ids && !regains_public_map && !keeps_aliases {
             note(UNMANAGE_PAUSE);
         }
     }
@@ -250,7 +253,7 @@ pub(super) async fn release(
         if let Some(preview) = &preview {
             // The manager's service may have restarted Headscale since the preview.
             let mut edit = Edit::unmanaging(settings, restores_public_relays).await?.matching(preview)?;
-            Manager::open(settings.clone())?.release(&mut edit, former.run_once()).await?;
+            Manager::open(settings.clone())?.release(&mut edit, keeps_aliases, former.run_once()).await?;
         }
         link.publisher.write(&link.files.variables)?;
         Ok(remove_files(settings, &link.files.manager_settings)?)

@@ -267,6 +267,7 @@ impl Manager {
     pub(crate) async fn release(
         mut self,
         edit: &mut Edit,
+        keeps_aliases: bool,
         publish: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
         std::mem::swap(&mut self.server, &mut edit.server);
@@ -277,7 +278,7 @@ impl Manager {
         }
         let mut snapshots = vec![Snapshot::take(&self.settings.link_file)?];
         let is_published = publish.await.is_ok();
-        self.reduce_link_file(is_published)?;
+        self.reduce_link_file(is_published, keeps_aliases)?;
         let Some(run) = run.filter(|_| !edit.is_empty()) else {
             edit.apply(&mut snapshots)?;
             note("Headscale was not restarted, because it is stopped or has these settings already");
@@ -298,7 +299,7 @@ impl Manager {
     ///
     /// Our copies and aliases of Tailscale's public regions would replace the real ones, and Headscale would shuffle failover
     /// entries to the front. `causeway link` has already removed the failover entries, unless the fleet did not answer.
-    fn reduce_link_file(&self, is_published: bool) -> anyhow::Result<()> {
+    fn reduce_link_file(&self, is_published: bool, keeps_aliases: bool) -> anyhow::Result<()> {
         let published = &link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone());
         let map = if is_published {
             published.with_regions(published.regions_of(Kind::Fleet).cloned())
@@ -306,7 +307,8 @@ impl Manager {
             let (fleet, failover) = (&Fleet::behind(published), Failover::Impossible);
             plan(&Facts { fleet, published, failover, delivery: Delivery::Unobserved, others: &[], public: None }).map
         };
-        write_map(&self.settings.link_file, &map)
+        let aliases = published.regions_of(Kind::Alias).filter(|_| keeps_aliases);
+        write_map(&self.settings.link_file, &map.with_regions(map.regions.values().chain(aliases).cloned()))
     }
 
     async fn roll_back(&mut self, edit: &Edit, run: Run, snapshots: &[Snapshot], failure: Failure) -> Failure {
