@@ -17,6 +17,8 @@ use crate::base::web;
 use crate::client::token::IN_CONTAINER_VARIABLE;
 
 const BASE_URL: &str = "https://api.tailscale.com";
+/// Stands for the tailnet of the credential.
+const OWN_TAILNET: &str = "-";
 const HUJSON: &str = "application/hujson";
 const RESPONSE_LEN_MAX: usize = 16 << 20;
 /// How long an access token is reused. It lasts an hour.
@@ -38,24 +40,23 @@ enum Credentials {
     OAuth { id: String, secret: Zeroizing<String> },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Provider {
-    Tailscale,
-    Headscale,
+    Tailscale { base: Url, tailnet: String },
+    Headscale(HeadscaleUrl),
 }
 
 impl std::fmt::Display for Provider {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        std::fmt::Debug::fmt(self, f)
+        f.write_str(match self {
+            Self::Tailscale { .. } => "Tailscale",
+            Self::Headscale(_) => "Headscale",
+        })
     }
 }
 
 pub(crate) struct Api {
     pub(crate) provider: Provider,
     client: Client,
-    base: Url,
-    headscale: Option<HeadscaleUrl>,
-    tailnet: String,
     credentials: Credentials,
     /// The last OAuth token, and when it was issued.
     token: Mutex<Option<(String, Instant)>>,
@@ -100,8 +101,9 @@ impl Api {
         let base = web::secure_url(&variable("TAILSCALE_BASE_URL").unwrap_or(BASE_URL.to_owned()));
         let base =
             base.ok_or_else(|| Failure::Usage(format!("TAILSCALE_BASE_URL: expected an https URL, such as {BASE_URL}")))?;
-        let (client, tailnet) = (web::client(&base, None, timeout)?, variable("TAILSCALE_TAILNET").unwrap_or("-".to_owned()));
-        Ok(Self { provider: Provider::Tailscale, client, base, headscale: None, tailnet, credentials, token: Mutex::default() })
+        let (client, tailnet) =
+            (web::client(&base, None, timeout)?, variable("TAILSCALE_TAILNET").unwrap_or(OWN_TAILNET.to_owned()));
+        Ok(Self { provider: Provider::Tailscale { base, tailnet }, client, credentials, token: Mutex::default() })
     }
 
     pub(crate) fn headscale(url: HeadscaleUrl, key: &str, trust: Option<Trust>, timeout: Duration) -> Result<Self, Failure> {
@@ -112,20 +114,18 @@ impl Api {
             None => Credentials::ApiKey(key),
         };
         let client = if url.is_plain() { web::direct_client(timeout)? } else { web::client(&url.base, trust, timeout)? };
-        Ok(Self {
-            provider: Provider::Headscale,
-            client,
-            base: url.base.clone(),
-            headscale: Some(url),
-            tailnet: "-".to_owned(),
-            credentials,
-            token: Mutex::default(),
-        })
+        Ok(Self { provider: Provider::Headscale(url), client, credentials, token: Mutex::default() })
+    }
+
+    pub(super) const fn is_headscale(&self) -> bool {
+        matches!(self.provider, Provider::Headscale(_))
     }
 
     pub(crate) async fn log_in(&self) -> Result<Session<'_>, Failure> {
-        // The machine's addresses can change.
-        self.headscale.iter().try_for_each(HeadscaleUrl::check_address)?;
+        if let Provider::Headscale(url) = &self.provider {
+            // The machine's addresses can change.
+            url.check_address()?;
+        }
         let mut cached = self.token.lock().await;
         let token = match (&self.credentials, cached.clone().filter(|(_, issued)| issued.elapsed() < TOKEN_REUSE)) {
             (Credentials::ApiKey(key), _) => key.to_string(),
@@ -151,16 +151,16 @@ impl Api {
     /// The error for a credential that the server does not accept.
     pub(super) fn rejection(&self, failed: &str) -> Failure {
         Failure::Usage(match self.provider {
-            Provider::Tailscale => format!(
+            Provider::Tailscale { .. } => format!(
                 "{failed}. Check the credentials; an OAuth client needs the scopes policy_file, devices:core:read and \
                  devices:posture_attributes"
             ),
-            Provider::Headscale if std::env::var_os(IN_CONTAINER_VARIABLE).is_some() => {
+            Provider::Headscale(_) if std::env::var_os(IN_CONTAINER_VARIABLE).is_some() => {
                 "Headscale's API rejects the link's key: restart Headscale's container for a new one, or renew HEADSCALE_API_KEY if \
                  you set that"
                     .to_owned()
             }
-            Provider::Headscale => format!(
+            Provider::Headscale(_) => format!(
                 "Headscale's API rejects {KEY_VARIABLE}: it may have expired, or lack a scope. Set it to {NEW_KEY}, and repeat \
                  `causeway link` or `causeway derpmap sync`"
             ),
@@ -168,7 +168,8 @@ impl Api {
     }
 
     fn request(&self, method: Method, path: &[&str]) -> RequestBuilder {
-        self.client.request(method, web::below(&self.base, ["api"].iter().chain(path).copied()))
+        let (Provider::Tailscale { base, .. } | Provider::Headscale(HeadscaleUrl { base, .. })) = &self.provider;
+        self.client.request(method, web::below(base, ["api"].iter().chain(path).copied()))
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
@@ -185,10 +186,8 @@ impl Api {
             status if status.is_success() => Ok(response),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(self.rejection(&failed)),
             // That is how Headscale answers a token without the scope. A proxy's own 404 has no such message.
-            StatusCode::NOT_FOUND if self.provider == Provider::Headscale && message == ": not found" => {
-                Err(self.rejection(&failed))
-            }
-            StatusCode::BAD_REQUEST if message.contains("update is disabled") => Err(Failure::Usage(POLICY_IN_FILE.to_owned())),
+            StatusCode::NOT_FOUND if self.is_headscale() && message == ": not found" => Err(self.rejection(&failed)),
+            StatusCode::BAD_REQUEST if message.contains("update is disabled") => Err(anyhow!(POLICY_IN_FILE).into()),
             _ => Err(Failure::Failed(anyhow!(failed))),
         }
     }
@@ -229,7 +228,11 @@ impl Session<'_> {
     }
 
     fn request(&self, method: Method, path: &[&str]) -> RequestBuilder {
-        self.api.request(method, &[&["v2", "tailnet", &self.api.tailnet], path].concat()).bearer_auth(&self.token)
+        let tailnet = match &self.api.provider {
+            Provider::Tailscale { tailnet, .. } => tailnet,
+            Provider::Headscale(_) => OWN_TAILNET,
+        };
+        self.api.request(method, &[&["v2", "tailnet", tailnet], path].concat()).bearer_auth(&self.token)
     }
 }
 

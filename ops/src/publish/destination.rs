@@ -11,7 +11,7 @@ use causeway_secret_file::atomic_file::{self, Mode};
 use serde::Serialize;
 use similar::TextDiff;
 
-use super::api::{Api, Provider};
+use super::api::Api;
 use super::headscale::{HEADER, for_headscale};
 use super::map::Map;
 use super::policy::observed::Observed;
@@ -131,10 +131,7 @@ fn write_file(file: &Path, map: &DerpMap, dry_run: bool) -> Result<Published, Fa
 
 impl Tailnet<'_> {
     const fn name(&self) -> &'static str {
-        match self.api.provider {
-            Provider::Tailscale => "tailnet policy",
-            Provider::Headscale => "Headscale policy",
-        }
+        if self.api.is_headscale() { "Headscale policy" } else { "tailnet policy" }
     }
 
     async fn update(&mut self, planned: &Map, dry_run: bool) -> Result<(Written, Published), Failure> {
@@ -174,7 +171,7 @@ impl Tailnet<'_> {
                         Err(_) => self.observed.invalidate(),
                     }
                 }
-            } else if self.api.provider == Provider::Headscale && !kept.regions.is_empty() {
+            } else if self.api.is_headscale() && !kept.regions.is_empty() {
                 // A saved policy becomes invalid when one of its tests fails, as after a machine was deleted. Report that before
                 // a failover needs a write.
                 session.validate(&new).await?;

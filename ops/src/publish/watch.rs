@@ -1,7 +1,8 @@
 //! `causeway derpmap sync --watch`. Fetching, probing and publishing run side by side, so that a failover never waits for the
 //! fleet.
 //!
-//! Every failure is retried, except a usage error before the first success.
+//! Every failure is retried, except a usage error before the first success. A link retries even that if it prevents a write, so
+//! that the fleet learns of it.
 
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ const REPORT_PAUSE: Duration = Duration::from_millis(250);
 /// What the three tasks share.
 struct Link {
     interval: Duration,
+    has_token: bool,
     /// The fleet's latest answer. `None` before the first map.
     fleet: watch::Sender<Option<Fleet>>,
     /// The probe results. `None` until every node has been probed, because a restarted process would otherwise move a failing
@@ -78,6 +80,7 @@ pub(super) async fn run(
     let follows_faults = publisher.follows_faults();
     let link = Link {
         interval,
+        has_token: token.is_some(),
         fleet: watch::Sender::new(None),
         probed: watch::Sender::new((!follows_faults).then(Probed::default)),
         published: watch::Sender::new(publisher.published().clone()),
@@ -87,7 +90,7 @@ pub(super) async fn run(
     };
     let known = publisher.published().clone();
     tokio::select! {
-        failure = link.keep_fetching(feed, known, token.is_some(), follows_faults) => failure,
+        failure = link.keep_fetching(feed, known, follows_faults) => failure,
         failure = link.keep_publishing(publisher, pushing_names, output) => failure,
         never = silence::keep_probing(&link.fleet, &link.published, token, &link.probed), if follows_faults || token.is_some() => match never {},
     }
@@ -105,7 +108,7 @@ impl Link {
         });
     }
 
-    async fn keep_fetching(&self, mut feed: Feed<'_>, mut known: Map, has_token: bool, follows_faults: bool) -> Failure {
+    async fn keep_fetching(&self, mut feed: Feed<'_>, mut known: Map, follows_faults: bool) -> Failure {
         let mut reports = self.report.subscribe();
         let mut failures = News::default();
         loop {
@@ -134,7 +137,7 @@ impl Link {
             }
             tokio::select! {
                 () = sleep(self.interval) => {}
-                _ = async { tokio::join!(sleep(REPORT_PAUSE), reports.changed()) }, if has_token => {}
+                _ = async { tokio::join!(sleep(REPORT_PAUSE), reports.changed()) }, if self.has_token => {}
             }
         }
     }
@@ -213,7 +216,7 @@ impl Link {
                 self.rechecking.succeeded();
                 last.repeat_at = Some(Instant::now() + period);
             }
-            Err(usage @ Failure::Usage(_)) if !last.has_ever_succeeded => return Err(usage),
+            Err(usage @ Failure::Usage(_)) if !last.has_ever_succeeded && !self.has_token => return Err(usage),
             Err(failure) => {
                 if last.is_published {
                     self.rechecking.failed("the published map cannot be checked or restored", &failure);

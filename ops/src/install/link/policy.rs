@@ -56,9 +56,10 @@ pub(super) async fn choose(link: &mut Link, args: &LinkArgs) -> Result<Option<St
         return Err(Failure::Usage(format!("{FLAG} needs Headscale 0.30 or later: upgrade it, or use --manage")));
     }
     if is_local {
-        // A variable may override the file, so with a URL, let the server answer.
-        if !matches!(args.policy, Some(Some(_))) && !headscale.has_policy_in_database() {
-            return Err(Failure::Usage(POLICY_IN_FILE.to_owned()));
+        // A variable may override the file, so with a URL, let the server answer. An existing link reports that answer.
+        let has_url = matches!(args.policy, Some(Some(_))) || matches!(link.publisher.route, Route::Policy(_));
+        if !has_url && !headscale.has_policy_in_database() {
+            return Err(anyhow!(POLICY_IN_FILE).into());
         }
         link.publisher.set(CONFIG_VARIABLE, std::path::absolute(&headscale.file).context("--headscale-config")?.display());
     }
@@ -114,7 +115,7 @@ pub(super) async fn switch(link: &mut Link, args: &LinkArgs, url: String) -> Res
     if has_fallback {
         note("warning: clients now use whichever relay is nearest, yours or public, because a policy cannot hold a fallback");
     }
-    // Headscale may still read the file, and does not start without any region.
+    // Headscale may still read the file, and does not start without any region. It serves the aliases until it does so.
     Ok(write_placeholder(&link.files.map)?)
 }
 

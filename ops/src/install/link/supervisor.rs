@@ -150,14 +150,16 @@ fn prepare_policy(args: &LinkArgs, config: &Config, settings: &Settings) -> anyh
     let has_fallback = args.public_relays == Some(PublicRelays::Fallback);
     ensure!(!has_fallback, "a policy cannot hold a fallback: pass --public-relays keep or drop");
     ensure!(config.running.is_since_0_30, "--policy needs Headscale 0.30 or later");
+    // A link that has used the policy must keep running, to tell the fleet that it cannot write.
+    let is_first_start = !publishing::policy_key_file(settings).exists();
     ensure!(
-        config.has_policy_in_database(),
+        config.has_policy_in_database() || !is_first_start,
         "Headscale reads its policy from a file, which its API cannot change: set `policy.mode: database` and load the policy with \
          `headscale policy set FILE`, or omit --policy, so that the link restarts Headscale for each new map"
     );
     make_dirs(settings)?;
-    // At the first start with `--policy`, the policy has no regions yet, so clients need the manager's last map.
-    if settings.copy().exists() && !publishing::policy_key_file(settings).exists() {
+    // The policy has no regions yet, so clients need the manager's last map.
+    if settings.copy().exists() && is_first_start {
         return Ok(());
     }
     if settings.drops_public_relays || !config.has_map() {

@@ -51,10 +51,10 @@ pub(super) struct Publishing<'a> {
     program: &'a OsStr,
     settings: Settings,
     publisher: Publisher,
-    /// The URL of Headscale's policy.
-    local_url: String,
+    /// The URL of Headscale's policy, if it has a usable one.
+    policy_url: Option<HeadscaleUrl>,
     /// The URL for machine names, while there is no API key for it yet.
-    pending_names: Option<String>,
+    pending_names: Option<HeadscaleUrl>,
     next_key_attempt: Instant,
     token_news: News,
     key_news: News,
@@ -78,24 +78,26 @@ impl<'a> Publishing<'a> {
         // Without TLS, use Headscale's listen address, which works even while its reverse proxy has no route to it.
         let url = if config.has_tls() { config.url() } else { config.address().map(|address| format!("http://{address}")) };
         let local_url = args.policy.clone().flatten().or(url.clone()).unwrap_or_default();
-        if args.policy.is_some() {
-            HeadscaleUrl::parse(policy::FLAG, &local_url).map_err(|failure| anyhow!("{failure}"))?;
-            publisher.route = Route::Policy(local_url.clone());
+        let policy_url = HeadscaleUrl::parse(policy::FLAG, &local_url);
+        let policy_url = if args.policy.is_some() {
+            publisher.route = Route::Policy(local_url);
+            Some(policy_url.map_err(|failure| anyhow!("{failure}"))?)
         } else {
             publisher.set(MANAGER_VARIABLE, settings.status_file.display());
-        }
+            policy_url.ok()
+        };
         // Drop an invalid URL with a warning. The publisher would exit on it, and then deliver no map either.
-        let url = args.names.clone().or(url).filter(|_| !args.no_names).filter(|url| {
-            let checked = HeadscaleUrl::checked("--names", url);
-            checked.inspect_err(|failure| note(&format!("warning: clients will have no names: {failure}"))).is_ok()
+        let pending_names = args.names.clone().or(url).filter(|_| !args.no_names).and_then(|url| {
+            let checked = HeadscaleUrl::checked("--names", &url);
+            checked.inspect_err(|failure| note(&format!("warning: clients will have no names: {failure}"))).ok()
         });
         Ok(Self {
             token: args.token.as_deref().unwrap_or_default(),
             program,
             settings,
             publisher,
-            local_url,
-            pending_names: url,
+            policy_url,
+            pending_names,
             next_key_attempt: Instant::now(),
             token_news: News::default(),
             key_news: News::default(),
@@ -128,15 +130,19 @@ impl<'a> Publishing<'a> {
     /// With `--policy`, provides the credential. Without it, removes the regions of an earlier `--policy`, which would hide the
     /// manager's.
     async fn prepare_policy(&mut self) -> Result<(), Failure> {
-        let (url, file) = (self.local_url.clone(), policy_key_file(&self.settings));
+        let Some(url) = self.policy_url.clone() else { return Ok(()) };
+        let file = policy_key_file(&self.settings);
         if self.publisher.route != Route::File {
             // Wait for the listener first, because a stored credential cannot be tested without it.
-            version_page(&url).await.context("Headscale does not answer yet")?;
-            self.provide_key(&url, &file).await?;
-            return Ok(write_atomically(&file, self.publisher.get(KEY_VARIABLE).unwrap_or_default(), 0o600)?);
+            version_page(url.base.as_str()).await.context("Headscale does not answer yet")?;
+            return match self.publisher.get(KEY_VARIABLE) {
+                // Store the operator's credential too, for a later start without `--policy`.
+                Some(given) => Ok(write_atomically(&file, given, 0o600)?),
+                None => self.provide_key(&url, &file).await,
+            };
         }
         let Ok(key) = input::read_string(&file) else { return Ok(()) };
-        remove_regions(Api::headscale(HeadscaleUrl::parse(policy::FLAG, &url)?, &key, None, KEY_TEST_TIMEOUT)?).await?;
+        remove_regions(Api::headscale(url, &key, None, KEY_TEST_TIMEOUT)?).await?;
         Ok(remove_file(&file)?)
     }
 
@@ -183,12 +189,12 @@ impl<'a> Publishing<'a> {
             self.next_key_attempt = Instant::now() + KEY_RETRY;
             return false;
         }
-        self.publisher.names = self.pending_names.take();
+        self.publisher.names = self.pending_names.take().map(|url| url.base.into());
         true
     }
 
     /// Loads the credential from `file`, or creates it there, unless the link has one.
-    async fn provide_key(&mut self, url: &str, file: &Path) -> Result<(), Failure> {
+    async fn provide_key(&mut self, url: &HeadscaleUrl, file: &Path) -> Result<(), Failure> {
         if self.publisher.get(KEY_VARIABLE).is_some() {
             return Ok(());
         }
@@ -196,14 +202,7 @@ impl<'a> Publishing<'a> {
             self.publisher.set(KEY_VARIABLE, key);
         }
         // Only a rejection counts, because Headscale may still be starting.
-        let test = async |key: &str| match machines::list(&Api::headscale(
-            HeadscaleUrl::parse("--names", url)?,
-            key,
-            None,
-            KEY_TEST_TIMEOUT,
-        )?)
-        .await
-        {
+        let test = async |key: &str| match machines::list(&Api::headscale(url.clone(), key, None, KEY_TEST_TIMEOUT)?).await {
             Err(rejected @ Failure::Usage(_)) => Err(rejected),
             _ => Ok(()),
         };

@@ -29,7 +29,7 @@ fn a_link_writes_only_its_regions_to_the_policy_and_removes_them() -> anyhow::Re
         hs.run(&format!("HEADSCALE_API_KEY=expired {link}"), 2, "rejects HEADSCALE_API_KEY").await?;
         write_cli(hs)?;
         api.lock().is_read_only = true;
-        hs.run(&link, 2, "reads its policy from a file").await?;
+        hs.run(&link, 1, "reads its policy from a file").await?;
         api.lock().is_read_only = false;
 
         let (linked, printed) = hs.start(&link, "pushed the names of 1 machines").await?;
@@ -50,6 +50,15 @@ fn a_link_writes_only_its_regions_to_the_policy_and_removes_them() -> anyhow::Re
         let (mut linked, printed) = hs.start("causeway link --dir .", "needs no restart").await?;
         linked.kill().await?;
         ensure!(!printed.contains("created") && api.lock().writes == 1, "{printed}");
+
+        // A link that starts after Headscale has changed to a policy in a file keeps running, and tells the fleet.
+        api.lock().policy = POLICY.to_owned();
+        api.lock().is_read_only = true;
+        let (linked, _) = hs.start("causeway link --dir .", "reads its policy from a file").await?;
+        server.fra.until("causeway status", 1, "reads its policy from a file").await?;
+        api.lock().is_read_only = false;
+        server.fra.until("causeway status | tr -s ' '", 0, "headscale policy 127.0.0.1 alive current").await?;
+        hs.stop(linked).await?;
         hs.run(&format!("causeway link --dir . {MANAGE}"), 1, "run `causeway link --unmanage` first").await?;
         hs.run("causeway link --dir . --unmanage; grep 901 default.yaml; cmp stock config.yaml", 0, "clients lose").await?;
         ensure!(api.lock().policy == POLICY && server.starts().await? == 1);
@@ -73,6 +82,7 @@ fn a_managed_link_switches_with_one_restart_and_only_when_asked() -> anyhow::Res
 
         hs.start(&switch, "needs no restart").await?.0.kill().await?;
         ensure!(api.lock().policy.contains("\"901\"") && server.starts().await? == 1);
+        hs.run(DEBUG_PAGE, 0, "former").await?;
         hs.run("ls | grep -E 'json|causeway-derp|before' || grep fra-1 default.yaml", 1, "").await?;
         // The public relays stay dropped, and Headscale can start without its policy.
         hs.run(&format!("./restart; {DEBUG_PAGE} | grep -v public.invalid"), 0, "Waiting for Causeway").await.map(drop)
