@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use causeway_proto::time::unix_us;
-use causeway_rpc::wire::tokens::{MapChange, MapReport};
+use causeway_rpc::wire::tokens::{self, MapChange, MapReport};
 
 use super::changes;
 use super::control_server::{ControlServer, Order};
@@ -158,13 +158,16 @@ impl<'a> Publisher<'a> {
             other_region_ids: other_ids.chain(&self.written.map.ids_of(Kind::PublicCopy)).map(|id| id.0).collect(),
             ..MapReport::default()
         };
-        if !self.written.map.regions.is_empty() {
-            let (delivery, served) = self.server.delivery(&self.written.map, observed.and_then(Observed::regions));
+        let has_written = !self.written.map.regions.is_empty();
+        if has_written {
             report.written = self.written.map.render_for_fleet().to_json().into();
-            report.set_delivery(delivery);
-            if let Some(served) = served {
-                report.served = served.render_for_fleet().to_json().into();
-            }
+        }
+        // After a failed first write, the fleet must learn that clients have none of its regions.
+        let in_policy = observed.and_then(Observed::regions);
+        if has_written || failure.is_some() && in_policy.is_some() {
+            let (delivery, served) = self.server.delivery(&self.written.map, in_policy);
+            report.set_delivery(if has_written { delivery } else { tokens::Delivery::Behind });
+            report.served = served.map(|served| served.render_for_fleet().to_json().into()).unwrap_or_default();
         }
         report
     }

@@ -282,6 +282,7 @@ impl Link {
         );
         Some(match gap {
             Some(gap) => format!("{gap}. Also, {shared}"),
+            None if relays.iter().all(|relay| relay.is_beside(contact.host, &contact.address)) => shared,
             None => format!("{shared}. The clients of the other relays do fail over"),
         })
     }
