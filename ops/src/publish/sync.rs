@@ -1,6 +1,7 @@
 //! `causeway derpmap sync`: publishes the fleet's DERP map to Headscale's file or to a tailnet policy.
 
-use std::path::PathBuf;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use causeway_client::Trust;
@@ -13,6 +14,7 @@ use super::api::{Api, KEY_VARIABLE};
 use super::control_server::{ControlServer, LocalSettings};
 use super::destination::{Destination, Tailnet};
 use super::feed::Feed;
+use super::headscale::manager::supervision::retire_map;
 use super::headscale::unmanaged::Unmanaged;
 use super::headscale_url::HeadscaleUrl;
 use super::job::Job;
@@ -39,6 +41,7 @@ pub(crate) const METRICS_VARIABLE: &str = "CAUSEWAY_HEADSCALE_METRICS";
 pub(crate) const MANAGER_VARIABLE: &str = "CAUSEWAY_LINK_MANAGER_STATUS";
 pub(crate) const PUBLIC_MAP_VARIABLE: &str = "CAUSEWAY_LINK_PUBLIC_MAP";
 pub(crate) const NO_FAULT_RESTARTS_VARIABLE: &str = "CAUSEWAY_LINK_NO_FAULT_RESTARTS";
+pub(crate) const FORMER_MAP_VARIABLE: &str = "CAUSEWAY_LINK_FORMER_MAP";
 /// Unlike the other variables, `causeway link` does not store this one.
 pub(crate) const DROPPED_REGIONS_VARIABLE: &str = "CAUSEWAY_LINK_DROPPED_REGIONS";
 
@@ -115,6 +118,9 @@ pub(crate) struct SyncArgs {
     /// With a manager: do not change the map for a relay that is silent or fails.
     #[arg(long, env = NO_FAULT_RESTARTS_VARIABLE, hide = true)]
     pub(crate) no_fault_restarts: bool,
+    /// With --policy and --watch: empty this earlier map of the link once its aliases have expired.
+    #[arg(long, value_name = "FILE", env = FORMER_MAP_VARIABLE, hide = true)]
+    pub(crate) former_map: Option<PathBuf>,
 }
 
 fn parse_fleet_name(name: &str) -> Result<String, &'static str> {
@@ -149,11 +155,13 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
         let stop = interrupted()?;
         let pushing = Job::default();
         let push = names.as_ref().map(|names| names.keep_pushing(args.interval, &pushing));
+        let former_map = args.former_map.as_deref().filter(|_| args.policy.is_some());
         return tokio::select! {
             () = stop.cancelled() => Ok(()),
             failure = watch::run(feed, publisher, link, args.interval, &pushing, output) => Err(failure),
             Some(never) = OptionFuture::from(push) => match never {},
             Some(never) = OptionFuture::from(public_map.as_ref().map(PublicMap::keep_refreshing)) => match never {},
+            Some(never) = OptionFuture::from(former_map.map(retire_when_due)) => match never {},
         };
     }
     if let Some(public_map) = &public_map {
@@ -175,6 +183,13 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
         note(&names.push().await?);
     }
     if plan.held_back.is_empty() { Ok(()) } else { Err(anyhow::anyhow!(plan.held_back.join("; ")).into()) }
+}
+
+async fn retire_when_due(map: &Path) -> Infallible {
+    while let Ok(Some(left)) = retire_map(map).inspect_err(|error| note(&format!("warning: {error:#}"))) {
+        tokio::time::sleep(left).await;
+    }
+    std::future::pending().await
 }
 
 fn publisher<'a>(

@@ -228,7 +228,7 @@ pub(super) async fn release(
     let regains_public_map = restores_public_relays && settings.removed_public_map().is_some();
     let (has_policy, reads_file) =
         (link.publisher.route != Route::File, preview.as_ref().is_some_and(|preview| preview.lists(&link.files.map)));
-    // A policy cannot hold the IDs of public regions, so Headscale gets their aliases from the file once more.
+    // A policy cannot hold the IDs of public regions, so their aliases stay in the file.
     let keeps_aliases = has_policy && reads_file && !regains_public_map;
     if let Some(preview) = &preview {
         preview.show();

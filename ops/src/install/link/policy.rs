@@ -13,10 +13,10 @@ use crate::client::connection::DEFAULT_TIMEOUT;
 use crate::publish::api::{Api, KEY_VARIABLE, client_id_in};
 use crate::publish::destination::remove_regions;
 use crate::publish::headscale::debug_page::version_page;
-use crate::publish::headscale::manager::supervision::write_placeholder;
+use crate::publish::headscale::manager::supervision::retire_map;
 use crate::publish::headscale::output::is_since_0_30;
 use crate::publish::headscale_url::HeadscaleUrl;
-use crate::publish::sync::{CONFIG_VARIABLE, PUBLIC_MAP_VARIABLE};
+use crate::publish::sync::{CONFIG_VARIABLE, FORMER_MAP_VARIABLE, PUBLIC_MAP_VARIABLE};
 
 pub(super) const FLAG: &str = "--policy";
 
@@ -98,6 +98,7 @@ pub(super) async fn switch(link: &mut Link, args: &LinkArgs, url: String) -> Res
     if former.route != Route::File || !link.files.map.exists() {
         return Ok(());
     }
+    link.publisher.set(FORMER_MAP_VARIABLE, link.files.map.display());
     let change = async {
         link.publisher.run_once().await?;
         match link.managed.take() {
@@ -116,8 +117,8 @@ pub(super) async fn switch(link: &mut Link, args: &LinkArgs, url: String) -> Res
     if has_fallback {
         note("warning: clients now use whichever relay is nearest, yours or public, because a policy cannot hold a fallback");
     }
-    // Headscale may still read the file, and does not start without any region. It serves the aliases until it does so.
-    Ok(write_placeholder(&link.files.map)?)
+    // Headscale may still read the file, and does not start without any region.
+    Ok(retire_map(&link.files.map).map(drop)?)
 }
 
 /// Removes the fleet's regions from the policy at `url`. From then on, the link writes a file.

@@ -23,7 +23,7 @@ pub(in crate::publish) const ENTRIES_MAX: usize = 4;
 const DAY: Duration = Duration::from_secs(86_400);
 /// Minimum time for which an alias stays in the map. A client leaves an alias after about a minute without relayed traffic, and
 /// nodes cannot tell whether any client remains.
-const ALIAS_AGE_MIN: Duration = DAY;
+pub(in crate::publish) const ALIAS_AGE_MIN: Duration = DAY;
 /// The age at which an outdated copy is refreshed even though that needs an extra restart of Headscale.
 pub(in crate::publish) const COPY_AGE_MAX: Duration = Duration::from_secs(7 * DAY.as_secs());
 /// Replaces `COPY_AGE_MAX` if most regions of the copy no longer list any current relay.

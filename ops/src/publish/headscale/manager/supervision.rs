@@ -14,11 +14,12 @@ use tokio::time::{sleep, timeout};
 use super::config_edit::{AUTO_UPDATE, PATHS, URLS};
 use super::settings::Settings;
 use super::task::FILE_INTERVAL;
-use super::{Manager, prerequisites, write_map};
+use super::{Manager, link_file, prerequisites, write_map};
 use crate::base::web;
 use crate::publish::headscale::local::{Config, is_public_map};
 use crate::publish::headscale::running::variable_name;
-use crate::publish::map::{Entry, is_public_id};
+use crate::publish::map::{Entry, Kind, is_public_id};
+use crate::publish::plan::public::ALIAS_AGE_MIN;
 
 /// Headscale's first start waits this long for Tailscale's map.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -92,9 +93,15 @@ impl Manager {
     }
 }
 
-/// Writes a map without relays to `file`, for a Headscale that gets the fleet's regions through its policy.
-pub(crate) fn write_placeholder(file: &Path) -> anyhow::Result<()> {
-    write_map(file, &placeholder(true).into())
+/// Replaces `file` with a map without relays, for a Headscale that gets the fleet's regions through its policy. A policy cannot
+/// hold aliases, so a recent map that has some stays, and the time until it may go is returned.
+pub(crate) fn retire_map(file: &Path) -> anyhow::Result<Option<Duration>> {
+    let has_aliases = link_file::read(file).is_ok_and(|map| !map.ids_of(Kind::Alias).is_empty());
+    let age = file.metadata().ok().and_then(|metadata| metadata.modified().ok()?.elapsed().ok());
+    match ALIAS_AGE_MIN.checked_sub(age.unwrap_or_default()).filter(|_| has_aliases) {
+        None => write_map(file, &placeholder(true).into()).map(|()| None),
+        left => Ok(left),
+    }
 }
 
 /// A map of regions without relays, because Headscale does not start with an empty map. From Headscale 0.30 on, each region needs

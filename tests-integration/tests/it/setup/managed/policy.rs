@@ -82,7 +82,12 @@ fn a_managed_link_switches_with_one_restart_and_only_when_asked() -> anyhow::Res
 
         hs.start(&switch, "needs no restart").await?.0.kill().await?;
         ensure!(api.lock().policy.contains("\"901\"") && server.starts().await? == 1);
-        hs.run(DEBUG_PAGE, 0, "Former public region").await?;
+        // The aliases outlast a restart of Headscale, and leave after a day.
+        hs.run(&format!("./restart; {DEBUG_PAGE}"), 0, "Former public region").await?;
+        hs.run("touch -d '25 hours ago' default.yaml", 0, "").await?;
+        let (linked, _) = hs.start("causeway link --dir .", "needs no restart").await?;
+        hs.until("cat default.yaml", 0, "Waiting for Causeway").await?;
+        hs.stop(linked).await?;
         hs.run("ls | grep -E 'json|causeway-derp|before' || grep fra-1 default.yaml", 1, "").await?;
         // The public relays stay dropped, and Headscale can start without its policy.
         hs.run(&format!("./restart; {DEBUG_PAGE} | grep -v public.invalid"), 0, "Waiting for Causeway").await.map(drop)
