@@ -158,8 +158,8 @@ impl Api {
                     .to_owned()
             }
             Provider::Headscale(_) => format!(
-                "Headscale's API rejects {KEY_VARIABLE}: it may have expired, or lack a scope. Set it to {NEW_KEY}, and repeat \
-                 `causeway link` or `causeway derpmap sync`"
+                "Headscale's API rejects {KEY_VARIABLE}: it may have expired, or lack a scope. On Headscale's server, `causeway \
+                 link` creates a new one. Otherwise set it to {NEW_KEY}, and repeat the command"
             ),
         })
     }

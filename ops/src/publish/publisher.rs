@@ -62,6 +62,12 @@ impl<'a> Publisher<'a> {
         &self.written.map
     }
 
+    /// Whether the policy was last seen without the published regions.
+    pub(super) fn is_overwritten(&self) -> bool {
+        let found = self.destination.observed().and_then(Observed::regions);
+        found.is_some_and(|found| Map::parse(found).regions != self.written.map.regions)
+    }
+
     /// Whether the map is rearranged when a relay fails. That is done only if a new map can reach clients within seconds.
     pub(super) const fn follows_faults(&self) -> bool {
         match self.server {

@@ -51,7 +51,7 @@ struct Attempt {
     planned_at: Option<Instant>,
     repeat_at: Option<Instant>,
     failure: Option<String>,
-    /// `map` has been published once, so a failure to publish it again does not affect clients yet.
+    /// `map` is still published, so a failure to publish it again does not affect clients yet.
     is_published: bool,
     has_ever_succeeded: bool,
 }
@@ -218,6 +218,7 @@ impl Link {
             }
             Err(usage @ Failure::Usage(_)) if !last.has_ever_succeeded && !self.has_token => return Err(usage),
             Err(failure) => {
+                last.is_published &= !publisher.is_overwritten();
                 if last.is_published {
                     self.rechecking.failed("the published map cannot be checked or restored", &failure);
                 }

@@ -58,6 +58,12 @@ fn a_link_writes_only_its_regions_to_the_policy_and_removes_them() -> anyhow::Re
         server.fra.until("causeway status", 1, "reads its policy from a file").await?;
         api.lock().is_read_only = false;
         server.fra.until("causeway status | tr -s ' '", 0, "headscale policy 127.0.0.1 alive current").await?;
+        // So does a link that was running.
+        api.lock().is_read_only = true;
+        api.lock().policy = POLICY.to_owned();
+        server.fra.until("causeway status", 1, "its link reports: Headscale reads its policy from a file").await?;
+        api.lock().is_read_only = false;
+        server.fra.until("causeway status", 0, "current").await?;
         hs.stop(linked).await?;
         hs.run(&format!("causeway link --dir . {MANAGE}"), 1, "run `causeway link --unmanage` first").await?;
         hs.run("causeway link --dir . --unmanage; grep 901 default.yaml; cmp stock config.yaml", 0, "clients lose").await?;
