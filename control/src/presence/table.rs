@@ -323,7 +323,11 @@ impl Table {
                 }
             }
             (LogOp::Release { clock_us, .. }, Ok(index)) if shard[index].clock_us() == clock_us => {
-                Arc::make_mut(shard).remove(index);
+                let records = Arc::make_mut(shard);
+                records.remove(index);
+                if records.len() <= records.capacity() / 4 {
+                    records.shrink_to(2 * records.len());
+                }
                 self.owner_mut(node).claims[key.space()] -= 1;
             }
             (LogOp::Release { .. }, _) => {}

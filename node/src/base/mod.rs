@@ -3,4 +3,5 @@
 pub(crate) mod config;
 pub(crate) mod http_client;
 pub(crate) mod lifecycle;
+pub(crate) mod maps;
 pub(crate) mod telemetry;

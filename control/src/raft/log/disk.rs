@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use causeway_rpc::v1;
 use causeway_secret_file::input;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
+use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::codeq::{Decode, Encode};
 use tokio::sync::oneshot;
@@ -37,6 +37,9 @@ const CHUNK_SIZE_MAX: usize = 4 << 20;
 const CHUNK_RECORDS_MAX: usize = 32_768;
 /// The size of the in-memory cache of entries, from which followers are served.
 const LOG_CACHE_BYTES: usize = 8 << 20;
+/// Cached entries share blocks of this size. Allocated singly, they would be scattered among the memory of connections, and keep
+/// twenty times their size from being freed after a peak.
+const BLOCK_BYTES: usize = 64 << 10;
 /// Size of the buffer for reading a chunk at startup.
 const READ_BUFFER_BYTES: usize = 1 << 20;
 /// Maximum number of bytes of entries per read for replication. A read always returns at least one entry.
@@ -80,6 +83,8 @@ pub(crate) struct DiskLog {
     /// `None` once it is closed.
     log: Arc<RwLock<Option<raft_log::RaftLog<LogTypes>>>>,
     appended_bytes: Arc<AtomicU64>,
+    /// The unused part of the latest block.
+    block: Arc<Mutex<BytesMut>>,
     pub(crate) syncs: Syncs,
 }
 
@@ -100,7 +105,7 @@ impl DiskLog {
         let log = platform::on_disk(|| raft_log::RaftLog::open(Arc::new(config))).map_err(|source| explain(dir, source))?;
         sync_dir(dir).map_err(io_error)?;
         let appended_bytes = Arc::new(AtomicU64::new(files_bytes(dir).map_err(io_error)?));
-        Ok(Self { log: Arc::new(RwLock::new(Some(log))), appended_bytes, syncs: Syncs::default() })
+        Ok(Self { log: Arc::new(RwLock::new(Some(log))), appended_bytes, ..Self::default() })
     }
 
     /// Whether `dir` holds a log.
@@ -149,11 +154,21 @@ impl DiskLog {
         Appended { bytes: self.appended_bytes.load(Ordering::Relaxed), index }
     }
 
+    fn encode(&self, entry: &Entry) -> StoredPayload {
+        use prost::Message;
+        let (payload, mut block) = (payload_to(&entry.payload), self.block.lock());
+        if block.capacity() < payload.encoded_len() {
+            *block = BytesMut::with_capacity(payload.encoded_len().max(BLOCK_BYTES));
+        }
+        payload.encode(&mut *block).expect("a `BytesMut` grows");
+        StoredPayload(block.split().freeze())
+    }
+
     /// Appends entries while Raft does not run; returns once they are on disk.
     pub(crate) async fn append_alone(&self, entries: Vec<Entry>) -> Result<(), io::Error> {
         let (done, flushed) = oneshot::channel();
         self.write(|log| {
-            log.append(entries.iter().map(|entry| (StoredLogId::from(entry.log_id), StoredPayload::encode(&entry.payload))))?;
+            log.append(entries.iter().map(|entry| (StoredLogId::from(entry.log_id), self.encode(entry))))?;
             log.flush(true, Some(Flushed(self.syncs.begin(), Waiter::Alone(done))))
         })?;
         self.flushed(flushed).await
@@ -335,7 +350,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
         let stored: Vec<_> = entries
             .into_iter()
             .map(|entry| {
-                let payload = StoredPayload::encode(&entry.payload);
+                let payload = self.encode(&entry);
                 bytes += payload.0.len() as u64;
                 (StoredLogId::from(entry.log_id), payload)
             })
@@ -483,13 +498,10 @@ impl Decode for StoredVote {
 struct StoredPayload(Bytes);
 
 impl StoredPayload {
-    fn encode(payload: &crate::raft::types::Payload) -> Self {
-        Self(prost::Message::encode_to_vec(&payload_to(payload)).into())
-    }
-
     fn decode(self) -> Result<crate::raft::types::Payload, io::Error> {
         let invalid = |error: String| io::Error::new(io::ErrorKind::InvalidData, error);
-        let payload = <v1::RaftPayload as prost::Message>::decode(self.0).map_err(|error| invalid(error.to_string()))?;
+        // Decode from a slice, so that the result does not keep a block alive.
+        let payload = <v1::RaftPayload as prost::Message>::decode(&self.0[..]).map_err(|error| invalid(error.to_string()))?;
         payload_from(payload).map_err(|error| invalid(error.to_string()))
     }
 }

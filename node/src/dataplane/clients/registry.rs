@@ -46,6 +46,7 @@ use super::refusals::Refusals;
 use super::set::ClientSet;
 use super::traffic::Traffic;
 use super::watchers::{Announce, Watchers};
+use crate::base::maps::shrink_if_sparse;
 use crate::dataplane::forward::Neighbour;
 use crate::dataplane::limits::bucket::TokenBucket;
 use crate::dataplane::networks::{Client, Membership, Meter, Networks};
@@ -463,6 +464,7 @@ impl Registry {
                 self.parts.owner_log.release(key.into(), rank, clean);
             }
             shard.remove(&key);
+            shrink_if_sparse(&mut shard);
             self.watchers.gone(key);
         } else {
             self.activate(state);

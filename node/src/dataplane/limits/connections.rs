@@ -307,6 +307,7 @@ impl Drop for Permit {
             if let Some(state) = counts.sources.get_mut(&source) {
                 if self.is_authenticated() {
                     state.authenticated -= 1;
+                    counts.forget(source, Instant::now());
                 } else {
                     state.unauthenticated.remove(&self.id);
                 }
@@ -352,6 +353,21 @@ mod tests {
         assert!(gate.admit(v4(1), now).is_ok());
         assert_eq!(gate.admit(v4(1), now).expect_err("five in no time"), Refusal::SourceRate);
         assert_eq!(gate.counts.lock().total, 0, "everything given back");
+    }
+
+    #[test]
+    fn the_sources_of_clients_that_have_left_take_no_memory() {
+        let gate = ConnectionGate::new(ConnectionLimits { total: 1_000, ..small() });
+        let start = Instant::now().checked_sub(Duration::from_secs(30)).expect("uptime");
+        let log_in = |last: u8| {
+            let mut permit = gate.admit(v4(last), start + Duration::from_millis(100) * last.into()).expect("admitted");
+            permit.authenticate().expect("room");
+            permit
+        };
+        let clients: Vec<Permit> = (0..100).map(log_in).collect();
+        assert_eq!(gate.counts.lock().sources.len(), 100);
+        drop(clients);
+        assert_eq!(gate.counts.lock().sources.capacity(), 0);
     }
 
     #[test]

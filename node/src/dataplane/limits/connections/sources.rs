@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::rules::ConnectionLimits;
+use crate::base::maps::shrink_if_sparse;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::queue::{Pace, Queue};
 
@@ -51,6 +52,11 @@ pub(super) struct SourceState {
 }
 
 impl SourceState {
+    /// Whether forgetting the source would change a limit.
+    fn matters(&mut self, now: Instant) -> bool {
+        self.authenticated > 0 || !self.unauthenticated.is_empty() || !self.bucket.is_full(now)
+    }
+
     /// Whether only the reserved slots are left, and this source has too many connections to get one.
     pub(super) fn crowds_out(&self, limits: &ConnectionLimits, total: usize, factor: usize) -> bool {
         limits.is_almost_full(total) && self.unauthenticated.len() + self.authenticated >= limits.few() * factor
@@ -143,8 +149,15 @@ impl Counts {
 
     pub(super) fn forget_idle(&mut self, now: Instant) {
         if self.sources.len() > IDLE_SOURCES_MAX + self.total {
-            self.sources
-                .retain(|_, state| state.authenticated > 0 || !state.unauthenticated.is_empty() || !state.bucket.is_full(now));
+            self.sources.retain(|_, state| state.matters(now));
+        }
+    }
+
+    /// Forgets a source whose client has left, unless it still matters.
+    pub(super) fn forget(&mut self, source: Source, now: Instant) {
+        if self.sources.get_mut(&source).is_some_and(|state| !state.matters(now)) {
+            self.sources.remove(&source);
+            shrink_if_sparse(&mut self.sources);
         }
     }
 }
