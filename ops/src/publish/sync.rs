@@ -14,7 +14,7 @@ use super::api::{Api, KEY_VARIABLE};
 use super::control_server::{ControlServer, LocalSettings};
 use super::destination::{Destination, Tailnet};
 use super::feed::Feed;
-use super::headscale::manager::supervision::retire_map;
+use super::headscale::manager::supervision::{aliases_expire_in, retire_map};
 use super::headscale::unmanaged::Unmanaged;
 use super::headscale_url::HeadscaleUrl;
 use super::job::Job;
@@ -186,8 +186,12 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
 }
 
 async fn retire_when_due(map: &Path) -> Infallible {
-    while let Ok(Some(left)) = retire_map(map).inspect_err(|error| note(&format!("warning: {error:#}"))) {
+    while let Some(left) = aliases_expire_in(map) {
         tokio::time::sleep(left).await;
+        if let Err(error) = retire_map(map) {
+            note(&format!("warning: {error:#}"));
+            break;
+        }
     }
     std::future::pending().await
 }

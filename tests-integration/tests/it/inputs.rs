@@ -37,7 +37,7 @@ const NODE: &str = "name = 'a'\nadmission.open = true\nstandalone = true\ndata_d
     region = { id = 901, code = 'a' }\n";
 
 /// Options that are made for such input, that name a socket or a directory, or that wait until their file is valid.
-const EXEMPT: [&str; 11] = [
+const EXEMPT: [&str; 12] = [
     "causeway --socket",
     "causeway send FILE",
     "causeway send MORE",
@@ -47,6 +47,8 @@ const EXEMPT: [&str; 11] = [
     "causeway machine here forward PATH",
     "causeway container --follow-policy",
     "causeway derpmap sync --manager-status",
+    // It is ignored unless it is a map with aliases.
+    "causeway derpmap sync --former-map",
     // These need machines first. They share their readers and writers with `causeway local`.
     "causeway machine mesh-key --file",
     "causeway machine status --file",

@@ -118,7 +118,7 @@ pub(super) async fn switch(link: &mut Link, args: &LinkArgs, url: String) -> Res
         note("warning: clients now use whichever relay is nearest, yours or public, because a policy cannot hold a fallback");
     }
     // Headscale may still read the file, and does not start without any region.
-    Ok(retire_map(&link.files.map).map(drop)?)
+    Ok(retire_map(&link.files.map)?)
 }
 
 /// Removes the fleet's regions from the policy at `url`. From then on, the link writes a file.

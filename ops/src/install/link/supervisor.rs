@@ -160,7 +160,7 @@ fn prepare_policy(args: &LinkArgs, config: &Config, settings: &Settings) -> anyh
         return Ok(());
     }
     if settings.drops_public_relays || !config.has_map() {
-        supervision::retire_map(&settings.copy()).map(drop)
+        supervision::retire_map(&settings.copy())
     } else {
         remove_file(&settings.copy())
     }

@@ -94,14 +94,15 @@ impl Manager {
 }
 
 /// Replaces `file` with a map without relays, for a Headscale that gets the fleet's regions through its policy. A policy cannot
-/// hold aliases, so a recent map that has some stays, and the time until it may go is returned.
-pub(crate) fn retire_map(file: &Path) -> anyhow::Result<Option<Duration>> {
-    let has_aliases = link_file::read(file).is_ok_and(|map| !map.ids_of(Kind::Alias).is_empty());
-    let age = file.metadata().ok().and_then(|metadata| metadata.modified().ok()?.elapsed().ok());
-    match ALIAS_AGE_MIN.checked_sub(age.unwrap_or_default()).filter(|_| has_aliases) {
-        None => write_map(file, &placeholder(true).into()).map(|()| None),
-        left => Ok(left),
-    }
+/// hold aliases, so the file stays until its own have expired.
+pub(crate) fn retire_map(file: &Path) -> anyhow::Result<()> {
+    if aliases_expire_in(file).is_some_and(|left| !left.is_zero()) { Ok(()) } else { write_map(file, &placeholder(true).into()) }
+}
+
+/// `None` unless `file` is a map with aliases.
+pub(crate) fn aliases_expire_in(file: &Path) -> Option<Duration> {
+    link_file::read(file).ok().filter(|map| !map.ids_of(Kind::Alias).is_empty())?;
+    Some(ALIAS_AGE_MIN.saturating_sub(file.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default()))
 }
 
 /// A map of regions without relays, because Headscale does not start with an empty map. From Headscale 0.30 on, each region needs
