@@ -1,8 +1,7 @@
 //! `causeway derpmap sync --watch`. Fetching, probing and publishing run side by side, so that a failover never waits for the
 //! fleet.
 //!
-//! Every failure is retried, except a usage error before the first success. A link retries even that if it prevents a write, so
-//! that the fleet learns of it.
+//! Every failure is retried, except a usage error before the first success.
 
 use std::time::Duration;
 
@@ -216,7 +215,7 @@ impl Link {
                 self.rechecking.succeeded();
                 last.repeat_at = Some(Instant::now() + period);
             }
-            Err(usage @ Failure::Usage(_)) if !last.has_ever_succeeded && !self.has_token => return Err(usage),
+            Err(usage @ Failure::Usage(_)) if !last.has_ever_succeeded => return Err(usage),
             Err(failure) => {
                 last.is_published &= !publisher.is_overwritten();
                 if last.is_published {
