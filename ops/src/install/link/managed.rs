@@ -230,6 +230,7 @@ pub(super) async fn release(
         (link.publisher.route != Route::File, preview.as_ref().is_some_and(|preview| preview.lists(&link.files.map)));
     // A policy cannot hold the IDs of public regions, so their aliases stay in the file.
     let keeps_aliases = has_policy && reads_file && !regains_public_map;
+    let kept = if has_policy { keeps_aliases.then_some(RegionKind::Alias) } else { Some(RegionKind::Fleet) };
     if let Some(preview) = &preview {
         preview.show();
         let has_public_ids = link_file::read(&link.files.map)
@@ -253,7 +254,7 @@ pub(super) async fn release(
         if let Some(preview) = &preview {
             // The manager's service may have restarted Headscale since the preview.
             let mut edit = Edit::unmanaging(settings, restores_public_relays).await?.matching(preview)?;
-            Manager::open(settings.clone())?.release(&mut edit, keeps_aliases, former.run_once()).await?;
+            Manager::open(settings.clone())?.release(&mut edit, kept, former.run_once()).await?;
         }
         link.publisher.write(&link.files.variables)?;
         Ok(remove_files(settings, &link.files.manager_settings)?)

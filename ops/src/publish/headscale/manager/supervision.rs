@@ -14,8 +14,9 @@ use tokio::time::{sleep, timeout};
 use super::config_edit::{AUTO_UPDATE, PATHS, URLS};
 use super::settings::Settings;
 use super::task::FILE_INTERVAL;
-use super::{Manager, link_file, prerequisites, write_map};
+use super::{Manager, link_file, prerequisites, snapshot, write_map};
 use crate::base::web;
+use crate::publish::headscale::for_headscale;
 use crate::publish::headscale::local::{Config, is_public_map};
 use crate::publish::headscale::running::variable_name;
 use crate::publish::map::{Entry, Kind, is_public_id};
@@ -93,10 +94,15 @@ impl Manager {
     }
 }
 
-/// Replaces `file` with a map without relays, for a Headscale that gets the fleet's regions through its policy. A policy cannot
-/// hold aliases, so the file stays until its own have expired.
+/// Removes the fleet's regions from `file`, for a Headscale that gets them through its policy. A policy cannot hold aliases, so
+/// those stay until they have expired. The file's time of modification is their age.
 pub(crate) fn retire_map(file: &Path) -> anyhow::Result<()> {
-    if aliases_expire_in(file).is_some_and(|left| !left.is_zero()) { Ok(()) } else { write_map(file, &placeholder(true).into()) }
+    if aliases_expire_in(file).is_none_or(|left| left.is_zero()) {
+        return write_map(file, &placeholder(true).into());
+    }
+    let (map, metadata) = (link_file::read(file)?, file.symlink_metadata()?);
+    let aliases = map.with_regions(map.regions_of(Kind::Alias).cloned());
+    snapshot::write(file, for_headscale(&serde_json::to_value(aliases)?).as_bytes(), &metadata, metadata.modified()?)
 }
 
 /// `None` unless `file` is a map with aliases.
@@ -110,7 +116,7 @@ pub(crate) fn aliases_expire_in(file: &Path) -> Option<Duration> {
 ///
 /// An idle client may never redial a home region that has left the map and returned, but it does redial one that has changed.
 /// These regions therefore have the usual IDs, unless they could replace the regions of another map.
-fn placeholder(has_other_map: bool) -> DerpMap {
+pub(super) fn placeholder(has_other_map: bool) -> DerpMap {
     let ids = if has_other_map { UNUSED_ID..=UNUSED_ID } else { USUAL_IDS };
     let region = |region_id| Region {
         region_id,

@@ -14,6 +14,7 @@ use super::limit::Reason;
 use super::server::{Run, Server};
 use super::settings::Settings;
 use super::snapshot::{self, Snapshot};
+use super::supervision::placeholder;
 use super::{Manager, link_file, prerequisites, write_map};
 use crate::base::failure::Failure;
 use crate::base::files::{remove_file, write_atomically};
@@ -263,11 +264,12 @@ impl Manager {
         self.check_served()
     }
 
-    /// Undoes the edit, after `publish` has written a map without failover entries to the map file of `causeway link`.
+    /// Undoes the edit, after `publish` has written a map without failover entries to the map file of `causeway link`. Only
+    /// the regions of the kind `kept` stay in that file.
     pub(crate) async fn release(
         mut self,
         edit: &mut Edit,
-        keeps_aliases: bool,
+        kept: Option<Kind>,
         publish: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
         std::mem::swap(&mut self.server, &mut edit.server);
@@ -278,7 +280,7 @@ impl Manager {
         }
         let mut snapshots = vec![Snapshot::take(&self.settings.link_file)?];
         let is_published = publish.await.is_ok();
-        self.reduce_link_file(is_published, keeps_aliases)?;
+        self.reduce_link_file(is_published, kept)?;
         let Some(run) = run.filter(|_| !edit.is_empty()) else {
             edit.apply(&mut snapshots)?;
             note("Headscale was not restarted, because it is stopped or has these settings already");
@@ -299,16 +301,15 @@ impl Manager {
     ///
     /// Our copies and aliases of Tailscale's public regions would replace the real ones, and Headscale would shuffle failover
     /// entries to the front. `causeway link` has already removed the failover entries, unless the fleet did not answer.
-    fn reduce_link_file(&self, is_published: bool, keeps_aliases: bool) -> anyhow::Result<()> {
+    fn reduce_link_file(&self, is_published: bool, kept: Option<Kind>) -> anyhow::Result<()> {
         let published = &link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone());
-        let map = if is_published {
-            published.with_regions(published.regions_of(Kind::Fleet).cloned())
+        let map = if is_published || kept != Some(Kind::Fleet) {
+            published.with_regions(kept.into_iter().flat_map(|kind| published.regions_of(kind)).cloned())
         } else {
             let (fleet, failover) = (&Fleet::behind(published), Failover::Impossible);
             plan(&Facts { fleet, published, failover, delivery: Delivery::Unobserved, others: &[], public: None }).map
         };
-        let aliases = published.regions_of(Kind::Alias).filter(|_| keeps_aliases);
-        write_map(&self.settings.link_file, &map.with_regions(map.regions.values().chain(aliases).cloned()))
+        write_map(&self.settings.link_file, &if map.regions.is_empty() { placeholder(true).into() } else { map })
     }
 
     async fn roll_back(&mut self, edit: &Edit, run: Run, snapshots: &[Snapshot], failure: Failure) -> Failure {

@@ -88,13 +88,20 @@ fn a_managed_link_switches_with_one_restart_and_only_when_asked() -> anyhow::Res
 
         hs.start(&switch, "needs no restart").await?.0.kill().await?;
         ensure!(api.lock().policy.contains("\"901\"") && server.starts().await? == 1);
-        // The aliases outlast a restart of Headscale, and leave after a day.
+        // Only the policy has the fleet's regions. The aliases outlast a restart of Headscale, and leave after a day.
+        hs.run(&format!("{{ cat default.yaml; {DEBUG_PAGE}; }} | grep -w 901"), 1, "").await?;
         hs.run(&format!("./restart; {DEBUG_PAGE}"), 0, "Former public region").await?;
         hs.run("touch -d '25 hours ago' default.yaml", 0, "").await?;
         let (linked, _) = hs.start("causeway link --dir .", "needs no restart").await?;
         hs.until("cat default.yaml", 0, "Waiting for Causeway").await?;
         hs.stop(linked).await?;
         hs.run("ls | grep -E 'json|causeway-derp|before' || grep fra-1 default.yaml", 1, "").await?;
+        // A file of someone else is left alone.
+        hs.run("cp default.yaml retired; cp stock default.yaml; touch -d '25 hours ago' default.yaml", 0, "").await?;
+        let (linked, _) = hs.start("causeway link --dir .", "needs no restart").await?;
+        hs.until("sed -n '/needs no restart/,$p' log", 0, "Headscale policy: up to date").await?;
+        hs.stop(linked).await?;
+        hs.run("cmp stock default.yaml && mv retired default.yaml", 0, "").await?;
         // The public relays stay dropped, and Headscale can start without its policy.
         hs.run(&format!("./restart; {DEBUG_PAGE} | grep -v public.invalid"), 0, "Waiting for Causeway").await.map(drop)
     })
