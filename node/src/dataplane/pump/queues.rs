@@ -408,31 +408,35 @@ impl<C, P: Parcel> Outbox<C, P> {
     /// Drops packets until one of `class` and `cost` fits. Returns false if it cannot fit.
     fn make_room(&self, queues: &mut Queues<C, P>, class: Class, cost: usize) -> bool {
         let cap = if self.limits.shrinks { self.shared.budget.cap(self.limits.bytes) } else { self.limits.bytes };
-        if cost > cap {
-            return false;
-        }
-        let mut dropped = Leaving::default();
-        let fits = loop {
-            let (len, max) = match class {
-                Class::Liveness => (queues.liveness.len(), self.limits.liveness),
-                Class::Data => (queues.data.len() + queues.paced(), self.limits.data),
+        loop {
+            let is_full = match class {
+                Class::Liveness => queues.liveness.len() >= self.limits.liveness,
+                Class::Data => queues.data.len() + queues.paced() >= self.limits.data,
             };
-            if len < max && queues.bytes + cost <= cap {
-                break true;
+            if !is_full && queues.bytes + cost <= cap {
+                return true;
             }
-            queues.release(usize::MAX);
-            // A queue at its packet limit drops its own. At the byte limit, the largest flow of either queue does.
-            let mut is_liveness_larger =
-                || queues.liveness.largest().unwrap_or_default().0 > queues.data.largest().unwrap_or_default().0;
-            let from_liveness = if len >= max { class == Class::Liveness } else { is_liveness_larger() };
-            let victim = if from_liveness { queues.liveness.pop_from_largest() } else { queues.data.pop_from_largest() };
-            let Some(victim) = victim else { break false };
-            queues.left(&victim);
-            self.shared.budget.give_back(victim.held());
-            dropped.add(victim.packet.payload());
-        };
+            if cost > cap || !self.drop_oldest(queues, is_full.then_some(class)) {
+                return false;
+            }
+        }
+    }
+
+    /// Drops a packet of the largest flow: in the queue `full` that is at its packet limit, or else in either. Returns false if
+    /// there is none.
+    #[cold]
+    fn drop_oldest(&self, queues: &mut Queues<C, P>, full: Option<Class>) -> bool {
+        queues.release(usize::MAX);
+        let is_liveness_larger = || queues.liveness.largest().unwrap_or_default().0 > queues.data.largest().unwrap_or_default().0;
+        let from_liveness = full.map_or_else(is_liveness_larger, |class| class == Class::Liveness);
+        let victim = if from_liveness { queues.liveness.pop_from_largest() } else { queues.data.pop_from_largest() };
+        let Some(victim) = victim else { return false };
+        queues.left(&victim);
+        self.shared.budget.give_back(victim.held());
+        let mut dropped = Leaving::default();
+        dropped.add(victim.packet.payload());
         self.count_dropped_oldest(dropped);
-        fits
+        true
     }
 
     /// Charges the packet to `prepaid`, or else to the memory budget. It stays a slice of its chunk if it is large or likely to be
@@ -464,15 +468,15 @@ impl<C, P: Parcel> Outbox<C, P> {
             && !self.blocked.load(Ordering::Relaxed)
     }
 
-    /// Queues `packet`, and then those of `tail` until one is refused or the queue fills. The verdict is that of the last packet
-    /// taken. Returns `packet` as `NotHere` if the connection is closed or finishing.
+    /// Queues `packet`, and then those of `tail` until one is refused or the queue fills. All have one class and flow. The verdict
+    /// is that of the last packet taken. Returns `packet` as `NotHere` if the connection is closed or finishing.
     pub(crate) fn forward_burst(&self, mut packet: P, mut tail: impl ExactSizeIterator<Item = P>) -> Verdict<P> {
         let mut guard = self.queues.lock();
         let queues = &mut *guard;
         if queues.closed || queues.finishing {
             return Verdict::NotHere(packet);
         }
-        let (class, since, mut queued) = (packet.payload().class(), wake::now(), 0);
+        let (class, flow, since, mut queued) = (packet.payload().class(), packet.flow(), wake::now(), 0);
         let paces = !queues.is_pacing_disabled && self.round_trip(queues) >= pacer::RTT_MIN;
         // All threads share the budget, so a burst that stays uncopied is charged in one step.
         let burst_cost = (1 + tail.len()).min(UNCOPIED_MAX.saturating_sub(queues.uncopied)) * Waiting::uncopied_cost(&packet);
@@ -484,7 +488,7 @@ impl<C, P: Parcel> Outbox<C, P> {
             let Some(copied) = self.hold(queues, &mut packet, &mut prepaid) else {
                 break self.refuse(DropReason::QueueMemory, &packet);
             };
-            queues.push_back(Waiting { packet, copied, since }, tail.len(), paces);
+            queues.push_back(flow, Waiting { packet, copied, since }, tail.len(), paces);
             queued += 1;
             if self.fills(queues) {
                 wake::queue_fills();

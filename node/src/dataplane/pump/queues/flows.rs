@@ -62,16 +62,14 @@ impl<P: Parcel> Flows<P> {
         }
     }
 
-    /// A new flow gets room for the `tail_len` packets that follow its first.
-    pub(super) fn push(&mut self, waiting: Waiting<P>, tail_len: usize) {
-        let (id, cost) = (waiting.packet.flow(), waiting.cost());
-        let room = if self.flows.len() < ROOMY_FLOWS_MAX { 1 + tail_len } else { 1 };
-        let flow = self.flows.entry(id).or_insert_with(|| Flow {
-            packets: VecDeque::with_capacity(room),
-            bytes: 0,
-            credit: TURN_BYTES,
-            codel: Codel::default(),
+    /// Adds a packet of the flow `id`. A new flow gets room for the `tail_len` packets that follow its first.
+    pub(super) fn push(&mut self, id: u64, waiting: Waiting<P>, tail_len: usize) {
+        // Unlike `entry`, this hashes nothing while there is only one flow.
+        let at = self.flows.get_index_of(&id).unwrap_or_else(|| {
+            let packets = VecDeque::with_capacity(if self.flows.len() < ROOMY_FLOWS_MAX { 1 + tail_len } else { 1 });
+            self.flows.insert_full(id, Flow { packets, bytes: 0, credit: TURN_BYTES, codel: Codel::default() }).0
         });
+        let (flow, cost) = (&mut self.flows[at], waiting.cost());
         resize(&mut self.by_size, id, flow.bytes, flow.bytes + cost);
         flow.bytes += cost;
         flow.packets.push_back(waiting);

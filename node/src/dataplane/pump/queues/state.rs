@@ -72,21 +72,21 @@ impl<C, P: Parcel> Queues<C, P> {
         }
     }
 
-    /// `paces` says whether an acknowledgement may be held.
-    pub(super) fn push_back(&mut self, waiting: Waiting<P>, tail_len: usize, paces: bool) {
+    /// Adds a packet of `flow`. `paces` says whether an acknowledgement may be held.
+    pub(super) fn push_back(&mut self, flow: u64, waiting: Waiting<P>, tail_len: usize, paces: bool) {
         self.bytes += waiting.cost();
         self.held += waiting.held();
         self.uncopied += usize::from(!waiting.copied);
         let payload = waiting.packet.payload();
         match payload.class() {
-            Class::Liveness => self.liveness.push(waiting, tail_len),
+            Class::Liveness => self.liveness.push(flow, waiting, tail_len),
             Class::Data if paces && pacer::is_small(payload.len()) && is_tunnel_data(payload) => {
-                let arrival = Arrival { flow: waiting.packet.flow(), len: payload.len(), at: waiting.since };
+                let arrival = Arrival { flow, len: payload.len(), at: waiting.since };
                 if let Some(passing) = self.pacer.get_or_insert_default().offer(arrival, waiting) {
-                    self.data.push(passing, 0);
+                    self.data.push(passing.packet.flow(), passing, 0);
                 }
             }
-            Class::Data => self.data.push(waiting, tail_len),
+            Class::Data => self.data.push(flow, waiting, tail_len),
         }
     }
 
@@ -108,7 +108,7 @@ impl<C, P: Parcel> Queues<C, P> {
         let Some(pacer) = self.pacer.as_mut().filter(|_| count > 0) else { return };
         let since = wake::now();
         for waiting in std::iter::from_fn(|| pacer.take()).take(count) {
-            self.data.push(Waiting { since, ..waiting }, 0);
+            self.data.push(waiting.packet.flow(), Waiting { since, ..waiting }, 0);
         }
     }
 
