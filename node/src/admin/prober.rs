@@ -65,7 +65,7 @@ impl Probes {
         }
         let own_has = |wanted| own.proofs().any(|proof| proof == wanted);
         let needs_proof = other.verdict() != Verdict::Verified && own_has(Proof::Tls);
-        if !needs_proof && !prober.baseline.borrow().of(target.node, &target.entry).contains(&Proof::Tls) {
+        if !needs_proof && !prober.baseline.borrow().of(target.node, &target.entry).0.contains(&Proof::Tls) {
             return false;
         }
         let matters = |check: &FailedCheck| match check.proof() {
@@ -155,7 +155,7 @@ impl Prober {
             outcome.failed.retain(|check| Code::named(&check.code) != Some(Code::PacketLost));
         }
         if target.node == self.status.own() {
-            outcome.fail_unrouted(&self.baseline.borrow().of(target.node, &target.entry));
+            outcome.fail_unrouted(&self.baseline.borrow().of(target.node, &target.entry).0);
         }
         self.baseline.borrow().annotate(self.status.own(), target.node, &target.entry, &mut outcome);
         tracing::debug!(entry = target.entry.name, ?outcome, "probed a node");

@@ -28,9 +28,11 @@ const TOKEN_REUSE: Duration = Duration::from_secs(1800);
 pub(crate) const KEY_VARIABLE: &str = "HEADSCALE_API_KEY";
 const NEW_KEY: &str = "a key from `headscale apikeys create --expiration 3650d`, or since Headscale 0.30 from `headscale api \
     oauth-clients create policy_file,devices:core:read`";
-pub(crate) const POLICY_IS_READ_ONLY: &str = "Headscale reads its policy from a file, which its API cannot change: set \
-    `policy.mode: database` and load the policy with `headscale policy set FILE`, or replace --policy with a link that manages \
-    Headscale, and restarts it for each new map";
+/// The choices of an operator whose Headscale cannot take the map through its API.
+pub(crate) const POLICY_IN_FILE: &str = "Headscale reads its policy from a file, which its API cannot change. For fast failover \
+    without restarts, set `policy.mode: database`, restart it, load the policy with `headscale policy set FILE`, and link with \
+    --policy; you then change the policy through Headscale. To keep the file, link with --manage instead (in a container, with \
+    neither), which restarts Headscale as root for each new map.";
 
 enum Credentials {
     ApiKey(Zeroizing<String>),
@@ -184,7 +186,7 @@ impl Api {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(self.rejection(&failed)),
             // That is how Headscale answers a token without the scope. A proxy's own 404 has no such message.
             StatusCode::NOT_FOUND if self.is_headscale() && message == ": not found" => Err(self.rejection(&failed)),
-            StatusCode::BAD_REQUEST if message.contains("update is disabled") => Err(anyhow!(POLICY_IS_READ_ONLY).into()),
+            StatusCode::BAD_REQUEST if message.contains("update is disabled") => Err(anyhow!(POLICY_IN_FILE).into()),
             _ => Err(Failure::Failed(anyhow!(failed))),
         }
     }

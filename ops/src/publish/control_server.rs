@@ -110,7 +110,7 @@ impl<'a> ControlServer<'a> {
             Self::Unmanaged(headscale) => return headscale.delivery(written),
         };
         let delivery = match &served {
-            Some(served) if served.regions == written.regions => Delivery::Current,
+            Some(served) if served.regions == written.regions && !written.regions.is_empty() => Delivery::Current,
             Some(_) => Delivery::Behind,
             None => Delivery::Unknown,
         };

@@ -64,8 +64,8 @@ impl<'a> Publisher<'a> {
 
     /// Whether the policy was last seen without the published regions.
     pub(super) fn is_overwritten(&self) -> bool {
-        let found = self.destination.observed().and_then(Observed::regions);
-        found.is_some_and(|found| Map::parse(found).regions != self.written.map.regions)
+        let in_policy = self.destination.observed().and_then(Observed::regions);
+        in_policy.is_some() && self.server.delivery(&self.written.map, in_policy).0 == tokens::Delivery::Behind
     }
 
     /// Whether the map is rearranged when a relay fails. That is done only if a new map can reach clients within seconds.
@@ -172,7 +172,7 @@ impl<'a> Publisher<'a> {
         let in_policy = observed.and_then(Observed::regions);
         if has_written || failure.is_some() && in_policy.is_some() {
             let (delivery, served) = self.server.delivery(&self.written.map, in_policy);
-            report.set_delivery(if has_written { delivery } else { tokens::Delivery::Behind });
+            report.set_delivery(delivery);
             report.served = served.map(|served| served.render_for_fleet().to_json().into()).unwrap_or_default();
         }
         report

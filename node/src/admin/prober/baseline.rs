@@ -71,17 +71,10 @@ impl Baseline {
         )
     }
 
-    fn passed(&self, node: NodeId, entry: &Node) -> Option<&Passed> {
-        self.nodes.get(&node.0).filter(|passed| passed.addresses == addresses(entry))
-    }
-
-    pub(super) fn of(&self, node: NodeId, entry: &Node) -> BTreeSet<Proof> {
-        self.passed(node, entry).map(Passed::proofs).unwrap_or_default()
-    }
-
-    /// The epoch of the process of `node` that has passed its latest probe, or 0.
-    pub(super) fn passing_epoch(&self, node: NodeId, entry: &Node) -> u64 {
-        self.passed(node, entry).map_or(0, |passed| passed.epoch)
+    /// What `node` has passed at its current addresses, and the epoch of the process that has passed its latest probe, or 0.
+    pub(super) fn of(&self, node: NodeId, entry: &Node) -> (BTreeSet<Proof>, u64) {
+        let passed = self.nodes.get(&node.0).filter(|passed| passed.addresses == addresses(entry));
+        passed.map(|passed| (passed.proofs(), passed.epoch)).unwrap_or_default()
     }
 
     /// Marks each failed check of `node` with where it has passed before: at the node's current addresses, at its earlier ones,
@@ -89,7 +82,7 @@ impl Baseline {
     pub(super) fn annotate(&self, own: NodeId, node: NodeId, entry: &Node, outcome: &mut Outcome) {
         for check in &mut outcome.failed {
             let mut others = self.nodes.iter().filter(|(other, _)| ![own.0, node.0].contains(other));
-            check.passed_before = self.of(node, entry).contains(&check.proof());
+            check.passed_before = self.of(node, entry).0.contains(&check.proof());
             check.passed_before_move =
                 !check.passed_before && self.nodes.get(&node.0).is_some_and(|passed| passed.ever.contains(&check.proof().word()));
             check.passed_elsewhere = others.any(|(_, passed)| passed.proofs().contains(&check.proof()));
@@ -104,9 +97,9 @@ impl Baseline {
         passed: &BTreeSet<Proof>,
         is_known: impl Fn(NodeId) -> bool,
     ) -> bool {
-        let known = self.of(node, entry);
+        let (known, known_epoch) = self.of(node, entry);
         let epoch = if passed.is_superset(&known) && !passed.is_empty() { epoch } else { 0 };
-        if passed.is_subset(&known) && epoch == self.passing_epoch(node, entry) {
+        if passed.is_subset(&known) && epoch == known_epoch {
             return false;
         }
         self.nodes.retain(|node, _| is_known(NodeId(*node)));
@@ -150,11 +143,11 @@ mod tests {
         {
             assert_eq!(baseline.learn((node, epoch), &Node::default(), passed, |_| true), is_new);
             baseline.store(&file)?;
-            assert_eq!(Baseline::load(&file).passing_epoch(node, &Node::default()), passing);
+            assert_eq!(Baseline::load(&file).of(node, &Node::default()).1, passing);
         }
-        assert_eq!(Baseline::load(&file).of(node, &Node { derp_port: 8443, ..Node::default() }), proofs);
+        assert_eq!(Baseline::load(&file).of(node, &Node { derp_port: 8443, ..Node::default() }).0, proofs);
         let moved = Node { ipv4: "127.0.0.2".to_owned(), ..Node::default() };
-        assert_eq!(Baseline::load(&file).of(node, &moved), BTreeSet::new());
+        assert_eq!(Baseline::load(&file).of(node, &moved).0, BTreeSet::new());
         assert!(baseline.learn((node, 3), &moved, &BTreeSet::from([Proof::Dns]), |_| true));
         let mut outcome =
             Outcome { failed: vec![FailedCheck { proof: Proof::Port.into(), ..Default::default() }], ..Outcome::default() };

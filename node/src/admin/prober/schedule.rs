@@ -85,8 +85,8 @@ impl Schedule {
                     Record { epoch: if old.entry == target.entry { record.epoch } else { 0 }, is_unconfirmed: false, ..record }
                 }
                 None if is_chosen => {
-                    let baseline = self.prober.baseline.borrow();
-                    Record::expecting(baseline.of(target.node, &target.entry), baseline.passing_epoch(target.node, &target.entry))
+                    let (passed, epoch) = self.prober.baseline.borrow().of(target.node, &target.entry);
+                    Record::expecting(passed, epoch)
                 }
                 None => continue,
             };

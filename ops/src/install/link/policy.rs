@@ -4,13 +4,12 @@ use anyhow::{Context, anyhow};
 
 use super::choices::Link;
 use super::publisher::{Publisher, Route, exec};
-use super::summary::POLICY_IN_FILE;
 use super::{LinkArgs, managed, units};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::prompt;
 use crate::client::connection::DEFAULT_TIMEOUT;
-use crate::publish::api::{Api, KEY_VARIABLE, client_id_in};
+use crate::publish::api::{Api, KEY_VARIABLE, POLICY_IN_FILE, client_id_in};
 use crate::publish::destination::remove_regions;
 use crate::publish::headscale::debug_page::version_page;
 use crate::publish::headscale::manager::supervision::retire_map;

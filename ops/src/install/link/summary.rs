@@ -7,6 +7,7 @@ use super::choices::Link;
 use super::publisher::Route;
 use crate::base::output::{Output, one_line};
 use crate::observe::advice::ORDER_UNKNOWN;
+use crate::publish::api::POLICY_IN_FILE;
 use crate::publish::headscale::local::is_public_map;
 use crate::publish::headscale::manager::link_file;
 use crate::publish::headscale::manager_status::ManagerStatus;
@@ -19,12 +20,6 @@ const POLICY: &str = "The link writes the fleet's regions to Headscale's policy,
     --unmanage` removes them.";
 const POLICY_OFFERED: &str = "`causeway link --policy` gives failover between regions without any restart, by adding the fleet's \
     regions to Headscale's policy.";
-/// The choices of an operator whose Headscale cannot take the map through its API.
-pub(super) const POLICY_IN_FILE: &str = "Headscale reads its policy from a file, which its API cannot change. For fast failover, \
-    choose one:\n  \
-    - Set `policy.mode: database`, restart it, load any policy with `headscale policy set FILE`, and run `causeway link --policy`. \
-    That needs no further restart, but you then change the policy through Headscale.\n  \
-    - Run `causeway link --manage`. The policy stays in its file, but a service restarts Headscale as root for each new map.";
 const PUBLIC_RELAYS: &str = "Clients may prefer Tailscale's public relays, as long as `derp.urls` lists them.";
 const RESTART_COST: &str = "A restart can withdraw subnet routes for a moment, and reset connections through redundant subnet \
     routers. `--fault-restarts forbid` makes restarts rarer.";

@@ -24,7 +24,7 @@ use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_file};
 use crate::base::output::note;
 use crate::base::signals;
-use crate::publish::api::POLICY_IS_READ_ONLY;
+use crate::publish::api::POLICY_IN_FILE;
 use crate::publish::headscale::cli::Cli;
 use crate::publish::headscale::local::Config;
 use crate::publish::headscale::manager::child::Child;
@@ -153,7 +153,7 @@ fn prepare_policy(args: &LinkArgs, config: &Config, settings: &Settings) -> anyh
     ensure!(config.running.is_since_0_30, "--policy needs Headscale 0.30 or later");
     // A link that has used the policy must keep running, to tell the fleet that it cannot write.
     let is_first_start = !publishing::policy_key_file(settings).exists();
-    ensure!(config.has_policy_in_database() || !is_first_start, POLICY_IS_READ_ONLY);
+    ensure!(config.has_policy_in_database() || !is_first_start, POLICY_IN_FILE);
     make_dirs(settings)?;
     // The policy has no regions yet, so clients need the manager's last map.
     if settings.copy().exists() && is_first_start {
