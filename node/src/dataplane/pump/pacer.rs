@@ -39,6 +39,13 @@ const MEMORY_ROUND_TRIPS: f64 = 4.0;
 const MEMORY_MIN: f64 = 0.04;
 const MEMORY_MAX: f64 = 0.4;
 
+/// The trend is the ratio of that average to one that is this many times as long.
+const TREND_MEMORY_FACTOR: f64 = 4.0;
+
+/// The pacing rate follows the trend up to this rate, which is about 65 Mbit/s of data. A sender that paces itself, as with QUIC,
+/// would otherwise take the hold for a full queue, and leave its slow start early. Faster CUBIC senders are better off if they do.
+const TREND_RATE_MAX: f64 = 3_200.0;
+
 /// Credit accumulates for at most one interval of a punctual writer, in seconds, because catching up would cause a burst.
 const CREDIT_INTERVAL: f64 = 0.001_25;
 
@@ -64,8 +71,9 @@ pub(super) struct Pacer<T> {
     /// The small packets since the last update, and those of them that were not held.
     arrived: f64,
     passed: f64,
-    /// The moving average of arriving ACKs.
+    /// The moving average of arriving ACKs, and the longer one for the trend.
     arrival_rate: f64,
+    past_rate: f64,
     /// The peak of held ACKs since none was held.
     burst: f64,
     /// ACKs that may leave now.
@@ -81,6 +89,7 @@ impl<T> Default for Pacer<T> {
             arrived: 0.0,
             passed: 0.0,
             arrival_rate: 0.0,
+            past_rate: 0.0,
             burst: 0.0,
             free: 0.0,
             updated_at: None,
@@ -116,10 +125,15 @@ impl<T> Pacer<T> {
     pub(super) fn due(&mut self, round_trip: Duration, now: Instant) -> usize {
         let elapsed = self.updated_at.replace(now).map_or(f64::INFINITY, |at| now.saturating_duration_since(at).as_secs_f64());
         let memory = (round_trip.as_secs_f64() * MEMORY_ROUND_TRIPS).clamp(MEMORY_MIN, MEMORY_MAX);
-        self.arrival_rate = self.arrival_rate * (-elapsed / memory).exp() + std::mem::take(&mut self.arrived) / memory;
+        let arrived = std::mem::take(&mut self.arrived);
+        let average = |rate: f64, memory: f64| rate * (-elapsed / memory).exp() + arrived / memory;
+        self.arrival_rate = average(self.arrival_rate, memory);
+        self.past_rate = average(self.past_rate, memory * TREND_MEMORY_FACTOR);
+        let sustained = self.arrival_rate * HEADROOM;
+        let expected = (sustained * self.arrival_rate / self.past_rate.max(1.0)).min(TREND_RATE_MAX);
         self.burst = self.burst.max(self.held.len() as f64);
         let spread = (round_trip / 2).min(HOLD_MAX).as_secs_f64();
-        let rate = (self.burst / spread).max(self.arrival_rate * HEADROOM).max(RATE_MIN);
+        let rate = (self.burst / spread).max(sustained).max(expected).max(RATE_MIN);
         self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * CREDIT_INTERVAL)) - std::mem::take(&mut self.passed);
         let is_due = |(index, (held, _)): &(usize, &(Arrival, T))| (*index as f64) < self.free || held.at + HOLD_MAX <= now;
         let due = self.held.iter().enumerate().take_while(is_due).count();
@@ -205,6 +219,20 @@ mod tests {
             let packets = Vec::from_iter((0..3_000).flat_map(|ms| vec![(ms, 1, 96); each_ms]));
             let left = departures(&packets, round_trip_ms);
             assert!(left.iter().rev().take(500 * each_ms).all(|(_, delay)| *delay == 0), "{each_ms} at {round_trip_ms} ms");
+        }
+    }
+
+    #[test]
+    fn the_slow_start_of_a_sender_that_paces_itself_sees_no_queue() {
+        for round_trip_ms in [20u32, 50, 100] {
+            // The ACKs double in each RTT between the two clients, up to 2,500 a second.
+            let round_ms = f64::from(2 * round_trip_ms);
+            let acked = |ms: u32| (16.0 * (f64::from(ms) / round_ms).exp2()) as usize;
+            let growing = (0..).take_while(|ms| acked(ms + 10) - acked(*ms) < 25);
+            let packets = Vec::from_iter(growing.flat_map(|ms| vec![(ms.into(), 1, 96); acked(ms + 1) - acked(ms)]));
+            // HyStart (RFC 9406) tolerates an eighth of that RTT, and at most 16 ms.
+            let longest = longest_delay(&packets, round_trip_ms.into());
+            assert!(longest < Some((round_trip_ms / 4).min(16).into()), "{longest:?} ms at {round_trip_ms} ms");
         }
     }
 
