@@ -30,9 +30,9 @@ const NEW_KEY: &str = "a key from `headscale apikeys create --expiration 3650d`,
     oauth-clients create policy_file,devices:core:read`";
 /// The choices of an operator whose Headscale cannot take the map through its API.
 pub(crate) const POLICY_IN_FILE: &str = "Headscale reads its policy from a file, which its API cannot change. For fast failover \
-    without restarts, set `policy.mode: database`, restart it, load the policy with `headscale policy set FILE`, and link with \
-    --policy; you then change the policy through Headscale. To keep the file, link with --manage instead (in a container, with \
-    neither), which restarts Headscale as root for each new map.";
+    without restarts, set `policy.mode: database`, restart it, load the policy with `headscale policy set FILE`, and run `causeway \
+    link --policy`; you then change the policy through Headscale. To keep the file, run `causeway link --manage`, whose service \
+    restarts Headscale as root for each new map. In Headscale's container, omit --policy for that";
 
 enum Credentials {
     ApiKey(Zeroizing<String>),

@@ -62,7 +62,7 @@ pub(super) async fn print(link: &Link, keeper: &str, manager: Option<&ManagerSta
         lines.push(headscale.next_step(&link.files.map));
         Some(match (headscale.running.is_since_0_30, headscale.has_policy_in_database()) {
             (true, true) => POLICY_OFFERED.to_owned(),
-            (true, false) => POLICY_IN_FILE.to_owned(),
+            (true, false) => format!("{POLICY_IN_FILE}."),
             (false, _) => UNMANAGED.to_owned(),
         })
     };
