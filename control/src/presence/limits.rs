@@ -22,7 +22,7 @@ const CLAIMS_MAX: [usize; KeySpace::ALL.len()] =
 /// Maximum number of claims per node, over all key spaces.
 pub const CLAIMS_PER_OWNER_MAX: usize = CLAIMS_MAX[0] + CLAIMS_MAX[1] + CLAIMS_MAX[2] + CLAIMS_MAX[3];
 
-/// Maximum number of nodes with presence. Fleets have up to about 100 nodes.
+/// Maximum number of nodes with presence. A fleet is designed for 64.
 pub const OWNERS_MAX: usize = 1024;
 
 /// Maximum number of claims per node in one key space, independent of the other spaces.
