@@ -102,6 +102,9 @@ pub(crate) fn retire_map(file: &Path) -> anyhow::Result<()> {
     }
     let (map, metadata) = (link_file::read(file)?, file.symlink_metadata()?);
     let aliases = map.with_regions(map.regions_of(Kind::Alias).cloned());
+    if aliases.regions.len() == map.regions.len() {
+        return Ok(());
+    }
     snapshot::write(file, for_headscale(&serde_json::to_value(aliases)?).as_bytes(), &metadata, metadata.modified()?)
 }
 
